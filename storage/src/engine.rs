@@ -14,6 +14,7 @@ mod gc;
 mod manifest;
 pub mod memory;
 pub(crate) mod patched;
+pub(crate) mod reports;
 pub mod rocks;
 
 use std::{ops::Range, sync::Arc, time::Duration};
@@ -147,6 +148,9 @@ pub trait Rows {
     fn next(&mut self) -> Result<Option<(&[u8], &[u8])>>;
 }
 
+/// A key range in which a scan has skipped many deleted rows.
+pub type SparseRange = (Family, Range<Vec<u8>>);
+
 /// A guard that keeps a snapshot alive.
 pub type Pin = Arc<dyn Send + Sync>;
 
@@ -227,6 +231,11 @@ pub trait Engine: Reader {
     /// [`crate::Error::Cancelled`] after [`Self::cancel_background_work`]. An engine error if this compaction, or a
     /// concurrent flush or compaction, failed. After any error, deleted rows may still be on disk.
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()>;
+
+    /// Removes and returns the oldest range that scans have found worth [compacting](Self::compact).
+    fn take_sparse_range(&self) -> Option<SparseRange> {
+        None
+    }
 
     /// Cancels running compactions and waits for them to stop. Call it only at shutdown: nothing becomes durable
     /// afterwards.

@@ -336,13 +336,19 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 }
 
 fn column(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
-    let is_group = tag(rest)? == key::COLUMN_GROUP;
+    let kind = tag(rest)?;
     let mut fields = vec![("group", format!("{:016x}", number(rest)?))];
-    if is_group {
+    if kind == key::COLUMN_GROUP {
         return Ok(("column group", fields, format!("{value:?}")));
     }
-    fields.extend([("family", text(rest)?), ("qualifier", text(rest)?)]);
-    Ok(("column", fields, format!("{:?}", crate::columns::CellColumn::decode(value)?)))
+    fields.push(("family", text(rest)?));
+    let is_removed = kind == key::REMOVED_COLUMN;
+    fields.push(if is_removed { ("hash", format!("{:016x}", number(rest)?)) } else { ("qualifier", text(rest)?) });
+    Ok((
+        if is_removed { "removed column" } else { "column" },
+        fields,
+        format!("{:?}", crate::columns::CellColumn::decode(value)?),
+    ))
 }
 
 fn cells(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {

@@ -16,7 +16,8 @@
 //!             ... | 0x0c                                              -> Invariants
 //!             ... | 0x0d                                              -> Deletions
 //!             ... | 0x17 0x00 group u64                               -> state u8 (see `columns`)
-//!             ... | 0x17 0x01 group u64, family text, qualifier text  -> kinds u8, first HLC u64
+//!             ... | 0x17 0x01 group u64, family text, qualifier text  -> column (see `columns`)
+//!             ... | 0x17 0x02 group u64, family text, hash u64        -> the same, for a removed qualifier
 //!             ... | 0x14                                              -> TrackedFamilies
 //! cells       ... | token u64, player text, 0x00                      -> row header (see `cell`)
 //!             ... | token u64, player text, 0x01, family text, qualifier text
@@ -187,6 +188,11 @@ pub fn keyspace_range(keyspace: Keyspace) -> Range<Vec<u8>> {
 /// Returns the keyspace of a key, or `None` if the key is shorter than the keyspace prefix.
 pub fn keyspace_of(key: &[u8]) -> Option<Keyspace> {
     key.first_chunk().map(|number| Keyspace(u64::from_be_bytes(*number)))
+}
+
+/// Returns the key that has `rest` after its keyspace.
+pub(crate) fn in_keyspace(keyspace: Keyspace, rest: &[u8]) -> Vec<u8> {
+    [&keyspace.0.to_be_bytes(), rest].concat()
 }
 
 /// Translates a key from keyspace `from` to keyspace `to`. The exclusive end of `from` maps to the end of `to`.

@@ -16,6 +16,7 @@ pub mod erasure;
 pub(crate) mod group;
 pub(crate) mod merge;
 mod overlay;
+pub mod recount;
 mod relabel;
 mod replay;
 pub(crate) mod row_ranges;

@@ -13,5 +13,6 @@ pub(crate) mod overflow;
 pub(crate) mod preview;
 pub(crate) mod producers;
 pub(crate) mod read;
+mod retirement;
 pub(crate) mod transactions;
 pub(crate) mod transitions;

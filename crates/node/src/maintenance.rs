@@ -10,12 +10,14 @@ pub(crate) mod manual_compaction;
 pub(crate) mod merger;
 pub(crate) mod offloader;
 mod purges;
+pub(crate) mod recounter;
 pub(crate) mod repair;
 pub(crate) mod retention_hold;
 pub(crate) mod row_builder;
 pub(crate) mod row_files;
 pub(crate) mod row_merger;
 pub(crate) mod scrubber;
+pub(crate) mod sparse_rows;
 
 use std::sync::Arc;
 

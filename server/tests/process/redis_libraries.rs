@@ -4,7 +4,7 @@
 
 use std::{process::Command, time::Duration};
 
-use crate::{clients::python_that_can, redis, support};
+use crate::{clients::python_that_can, redis, scripts::run_script, support};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/redis");
 
@@ -28,6 +28,12 @@ fn run(test: &str, needed: &str, names: &[&str]) {
         eprint!("{stdout}");
     }
     cluster.all_run().expect("all nodes run");
+}
+
+/// Runs `backlogs.py`, which starts its own nodes, with `arguments` that are separated by spaces.
+fn run_backlog(arguments: &str) {
+    let needed = format!("import sys; sys.path.append({SCRIPTS:?}); from resp import CACHE; {INSTALLED}");
+    run_script("redis/backlogs.py", &needed, &arguments.split(' ').collect::<Vec<_>>());
 }
 
 #[test]
@@ -105,4 +111,34 @@ fn django_channels_delivers_to_groups() {
 #[ignore = "full tier: needs Java and Redisson"]
 fn redisson_objects_work_across_clients() {
     run("redisson_objects_work_across_clients", INSTALLED, &["redisson"]);
+}
+
+#[test]
+#[ignore = "full tier: needs Celery"]
+fn celery_drains_a_backlog_across_a_leader_kill() {
+    run_backlog("celery --jobs 500 --job-bytes 50000");
+}
+
+#[test]
+#[ignore = "full tier: needs Celery"]
+fn celery_holds_delayed_jobs_across_a_leader_kill() {
+    run_backlog("celery-delayed --jobs 1000 --job-bytes 20000");
+}
+
+#[test]
+#[ignore = "full tier: needs Dramatiq"]
+fn dramatiq_drains_a_backlog_across_a_leader_kill() {
+    run_backlog("dramatiq --jobs 1000 --job-bytes 20000");
+}
+
+#[test]
+#[ignore = "full tier: needs Node.js"]
+fn bullmq_drains_a_backlog_across_a_leader_kill() {
+    run_backlog("bullmq --jobs 3500 --job-bytes 10000 --id-bytes 900");
+}
+
+#[test]
+#[ignore = "full tier: needs Go"]
+fn asynq_drains_a_backlog_across_a_leader_kill() {
+    run_backlog("asynq --jobs 3500 --job-bytes 10000 --id-bytes 900");
 }

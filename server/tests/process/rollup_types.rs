@@ -13,6 +13,8 @@ use crate::{
     support::{self, Server},
 };
 
+const RECOUNT_NEEDS: &str = "import adbc_driver_flightsql, httpx, psycopg";
+
 /// The timeout for the node's background work.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Each rollup's name, bucket and summed value.
@@ -88,6 +90,22 @@ fn one_odd_value_changes_no_numeric_result_of_other_players() {
 #[test]
 fn mixed_columns_are_numbers_in_queries_and_are_not_ordered_as_text_in_changes() {
     run_script("repair/mistyped.py", "import httpx, psycopg", &["mixed_cells"]);
+}
+
+#[test]
+fn a_repaired_column_regains_its_type() {
+    run_script("repair/recounts.py", RECOUNT_NEEDS, &["repairs"]);
+}
+
+#[test]
+fn dead_cell_names_are_removed_and_still_read_as_null() {
+    run_script("repair/recounts.py", RECOUNT_NEEDS, &["dead_names"]);
+}
+
+#[test]
+#[ignore = "full tier: slow"]
+fn an_erasure_is_recounted_after_a_split_a_restore_and_a_dead_node() {
+    run_script("repair/recounts.py", RECOUNT_NEEDS, &["faults"]);
 }
 
 #[test]

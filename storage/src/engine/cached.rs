@@ -17,7 +17,7 @@ use galoo_proto::{Hlc, Keyspace};
 use smallvec::SmallVec;
 
 use self::rows::{RowCache, Tick};
-use super::{Direction, Engine, Family, Load, Pin, Reader, Rows, WriteBatch};
+use super::{Direction, Engine, Family, Load, Pin, Reader, Rows, SparseRange, WriteBatch};
 use crate::{Result, scan::Step};
 
 /// An [`Engine`] behind a row cache. All writes to the engine must go through it.
@@ -144,6 +144,10 @@ impl Engine for CachedEngine {
 
     fn compact(&self, family: Family, range: Option<Range<&[u8]>>) -> Result<()> {
         self.engine.compact(family, range)
+    }
+
+    fn take_sparse_range(&self) -> Option<SparseRange> {
+        self.engine.take_sparse_range()
     }
 
     fn cancel_background_work(&self) {

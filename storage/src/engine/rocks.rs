@@ -5,6 +5,7 @@
 //! RocksDB's plain `flush()` would flush only one family. All families share one memtable budget and one block cache.
 
 mod families;
+mod rows;
 mod snapshots;
 mod unflushed;
 
@@ -20,12 +21,15 @@ use std::{
 
 use galoo_proto::{Hlc, Keyspace};
 use rocksdb::{
-    BottommostLevelCompaction, BoundColumnFamily, Cache, CompactOptions, DBRawIteratorWithThreadMode, DBWithThreadMode,
-    FlushOptions, MultiThreaded, ReadOptions, ReadTier, WaitForCompactOptions, WriteOptions, properties,
+    BottommostLevelCompaction, BoundColumnFamily, Cache, CompactOptions, DBWithThreadMode, FlushOptions, MultiThreaded,
+    ReadOptions, ReadTier, WaitForCompactOptions, WriteOptions, properties,
 };
 
-use self::{snapshots::Snapshots, unflushed::Unflushed};
-use super::{Change, Direction, Engine, Family, Load, Reader, Rows, WriteBatch, gc::GcTimes, manifest};
+use self::{rows::IteratorRows, snapshots::Snapshots, unflushed::Unflushed};
+use super::{
+    Change, Direction, Engine, Family, Load, Reader, Rows, SparseRange, WriteBatch, gc::GcTimes, manifest,
+    reports::Reports,
+};
 use crate::{Error, Result, scan::Step};
 
 type Db = DBWithThreadMode<MultiThreaded>;
@@ -56,6 +60,7 @@ pub struct RocksEngine {
     gc_times: Arc<GcTimes>,
     snapshots: Snapshots,
     unflushed: Arc<Unflushed>,
+    sparse: Arc<Reports<SparseRange>>,
     /// When the block cache's pinned bytes were last counted, and their number.
     pinned: Arc<Mutex<Option<(Instant, u64)>>>,
     /// Set once background work has been cancelled.
@@ -104,6 +109,7 @@ impl RocksEngine {
             gc_times,
             snapshots: Snapshots::default(),
             unflushed: Arc::default(),
+            sparse: Arc::default(),
             pinned: Arc::default(),
             ended: Arc::default(),
         })
@@ -125,6 +131,7 @@ impl RocksEngine {
             gc_times,
             snapshots: Snapshots::default(),
             unflushed: Arc::default(),
+            sparse: Arc::default(),
             pinned: Arc::default(),
             ended: Arc::default(),
         })
@@ -193,31 +200,6 @@ fn handle(db: &Db, family: Family) -> Arc<BoundColumnFamily<'_>> {
     db.cf_handle(family.name()).expect("open() creates every column family")
 }
 
-struct IteratorRows<'a, D: rocksdb::DBAccess> {
-    iterator: DBRawIteratorWithThreadMode<'a, D>,
-    range: Range<Vec<u8>>,
-    direction: Direction,
-    started: bool,
-}
-
-impl<D: rocksdb::DBAccess> Rows for IteratorRows<'_, D> {
-    fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
-        match (self.started, self.direction) {
-            (false, Direction::Forward) => self.iterator.seek(&self.range.start),
-            (false, Direction::Backward) => self.iterator.seek_to_last(),
-            (true, _) if !self.iterator.valid() => {}
-            (true, Direction::Forward) => self.iterator.next(),
-            (true, Direction::Backward) => self.iterator.prev(),
-        }
-        self.started = true;
-        if !self.iterator.valid() {
-            self.iterator.status()?;
-            return Ok(None);
-        }
-        Ok(self.iterator.item())
-    }
-}
-
 fn read_options(range: &Range<Vec<u8>>) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_range(range.clone());
@@ -253,7 +235,7 @@ impl Reader for RocksEngine {
         }
         let range = range.start.to_vec()..range.end.to_vec();
         let iterator = self.db.raw_iterator_cf_opt(&handle(&self.db, family), read_options(&range));
-        Ok(Box::new(IteratorRows { iterator, range, direction, started: false }))
+        Ok(Box::new(IteratorRows::new(iterator, (family, range), direction, &self.sparse)))
     }
 }
 
@@ -277,11 +259,11 @@ impl Engine for RocksEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn Reader> {
-        self.snapshots.take(&self.db, self.gc_times.hold())
+        self.snapshots.take(self)
     }
 
     fn snapshot_pinned(&self) -> Arc<dyn Reader> {
-        snapshots::take_pinned(&self.db, self.gc_times.hold())
+        snapshots::take_pinned(self)
     }
 
     fn release_expired(&self, age_max: Duration) -> Option<Duration> {
@@ -310,6 +292,10 @@ impl Engine for RocksEngine {
             return Ok(());
         }
         Err(Error::Engine(format!("compaction of {} failed; RocksDB's LOG file has the cause", family.name())))
+    }
+
+    fn take_sparse_range(&self) -> Option<SparseRange> {
+        self.sparse.take()
     }
 
     fn cancel_background_work(&self) {

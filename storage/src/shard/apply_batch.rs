@@ -479,6 +479,8 @@ impl ApplyBatch {
             }
             Some(Body::CloseSource(close)) => self.reroute(close.range).map_or_else(|| self.close_source(close), Ok),
             Some(Body::ExpireMoves(expired)) => self.expire_moves(expired),
+            Some(Body::Recount(recount)) => self.recount_catalogs(recount),
+            Some(Body::RetireCells(retire)) => self.retire_cells(&retire),
             Some(Body::ChangeJob(change)) => self.change_job(change),
             Some(Body::ChangeTablePart(change)) => self.change_table_part(change),
             Some(Body::DropEventsBefore(drop)) => Ok(self.drop_events_before(drop.time_ms)),

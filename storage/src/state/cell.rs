@@ -5,7 +5,7 @@
 //!                                                  row header: last change, live cell count, size of those cells' keys
 //!                                                  and values, earliest and latest expiry
 //!           0x01 version u64 Value                 cell with a single value that never expires
-//!           0x02 version u64                       tombstone of a deleted cell
+//!           0x02 version u64                       tombstone of a deleted cell (since format 13, it has no row)
 //!           0x03 (version u64 expires u64 length u32 Value) ...
 //!                                                  cell with a list of values, newest first
 //! history   0x01 until u64 Value                   value that is invisible from `until` on; its version is in the key

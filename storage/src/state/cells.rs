@@ -682,7 +682,7 @@ impl ApplyBatch {
     }
 
     /// Decodes a row's header. A row whose cells have all expired is treated as absent.
-    fn live_header(&self, stored: Option<Vec<u8>>) -> Result<Header> {
+    pub(super) fn live_header(&self, stored: Option<Vec<u8>>) -> Result<Header> {
         let header = stored.map_or(Ok(Header::default()), |row| Header::decode(&row))?;
         Ok(if header.expires_last <= self.hlc { Header::default() } else { header })
     }
@@ -699,7 +699,7 @@ impl ApplyBatch {
     }
 
     /// Like [`Self::recounted`], and returns the latest expiry time among the expired cells that are still stored.
-    fn recount(&self, player: &str, header: Header) -> Result<(Header, Hlc)> {
+    pub(super) fn recount(&self, player: &str, header: Header) -> Result<(Header, Hlc)> {
         if header.expires_first > self.hlc {
             return Ok((header, Hlc(0)));
         }
@@ -732,7 +732,12 @@ impl ApplyBatch {
         if let Some(expires) = expires.filter(|expires| *expires != NEVER) {
             self.state.expires_hlc = self.state.expires_hlc.max(expires.0);
         }
-        self.set(Family::Cells, cell, row);
+        // Reads of the past find a deleted cell through its history.
+        if expires.is_none() && self.format >= 13 {
+            self.unset(Family::Cells, cell);
+        } else {
+            self.set(Family::Cells, cell, row);
+        }
     }
 }
 

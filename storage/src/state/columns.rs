@@ -9,7 +9,11 @@
 //! ```text
 //! group row     state u8: 0, or 1 once the group's unattributed columns have been added
 //! column row    kinds u8, HLC of the first write u64
+//!               since format 13 optionally: live kinds u8, noted kinds u8, HLC of the recount that noted them u64
 //! ```
+//!
+//! A [recount](crate::shard::recount) **removes** a dead column by moving its row to the hash of its qualifier. It is
+//! then not listed, but a statement that names it still finds its family and its type.
 //!
 //! Two sets of columns are **unattributed**, because the ids that wrote them are unknown: those from before shard
 //! format 12, which keep their former keys and have no HLC, and those of [`IdGroup::OVERFLOW`]. They belong to
@@ -27,6 +31,7 @@ use std::{
 use galoo_proto::{
     Hlc, Token,
     command::{AttributeColumns, AttributedColumn},
+    entity,
     value::{Value, value::Kind},
 };
 
@@ -34,7 +39,7 @@ use crate::{
     Error, Result,
     engine::{Direction, Family},
     key,
-    properties::{Kinds, Property},
+    properties::{Kinds, Profile, Property},
     view::{Ids, RowFilter, View},
 };
 
@@ -62,6 +67,10 @@ impl IdGroup {
         Self(Token::of(prefix).0.max(Self::OVERFLOW.0 + 1))
     }
 
+    pub(crate) fn of_id(id: &str) -> Self {
+        entity::prefix_of(id).map_or(Self::PLAIN, Self::of_prefix)
+    }
+
     /// Returns the group in the key of a group's row.
     pub(crate) fn of_key(key: &[u8]) -> Result<Self> {
         let number = key.last_chunk::<8>().ok_or_else(|| Error::row("column group key", "too short"))?;
@@ -76,23 +85,67 @@ pub struct CellColumn {
     pub kinds: Kinds,
     /// The time of the first write, or 0 if that precedes shard format 12.
     pub first_written: Hlc,
+    /// The kinds of the values that the last recount found, and of later ones.
+    pub(crate) live_kinds: Kinds,
+    /// The time at which a recount began, and the kinds that have been written since.
+    noted: Option<(u64, Kinds)>,
 }
 
 impl CellColumn {
+    /// Returns a column that has not been recounted.
+    pub fn new(kinds: Kinds, first_written: Hlc) -> Self {
+        Self { kinds, first_written, live_kinds: kinds, noted: None }
+    }
+
+    /// Returns the kinds that decide the type of the column's current values.
+    pub fn current_kinds(self) -> Kinds {
+        Profile::from(self.kinds).or_live(self.live_kinds.into()).kinds
+    }
+
     pub(crate) fn decode(row: &[u8]) -> Result<Self> {
-        let malformed = || Error::row("column", "expected 1 or 9 bytes");
-        let (kinds, time) = row.split_first().ok_or_else(malformed)?;
-        let time = if time.is_empty() { [0; 8] } else { <[u8; 8]>::try_from(time).map_err(|_| malformed())? };
-        Ok(Self { kinds: Kinds(*kinds), first_written: Hlc(u64::from_be_bytes(time)) })
+        let parse = || {
+            let (kinds, mut rest) = row.split_first()?;
+            let first_written = if rest.is_empty() { 0 } else { key::take_u64(&mut rest)? };
+            let column = Self::new(Kinds(*kinds), Hlc(first_written));
+            let [live, noted, recount @ ..] = rest else { return rest.is_empty().then_some(column) };
+            let recount_hlc = u64::from_be_bytes(recount.try_into().ok()?);
+            let noted = (recount_hlc != 0).then_some((recount_hlc, Kinds(*noted)));
+            Some(Self { live_kinds: Kinds(*live), noted, ..column })
+        };
+        parse().ok_or_else(|| Error::row("column", "expected 1, 9 or 19 bytes"))
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
-        std::iter::once(self.kinds.0).chain(self.first_written.0.to_be_bytes()).collect()
+        let mut row: Vec<u8> = std::iter::once(self.kinds.0).chain(self.first_written.0.to_be_bytes()).collect();
+        if self != Self::new(self.kinds, self.first_written) {
+            let (recount_hlc, noted) = self.noted.unwrap_or_default();
+            row.extend([self.live_kinds.0, noted.0].into_iter().chain(recount_hlc.to_be_bytes()));
+        }
+        row
     }
 
-    /// Combines two entries of one cell.
+    /// Combines two entries of one cell. Only the first one's noted kinds are kept.
     pub(crate) fn with(self, other: Self) -> Self {
-        Self { kinds: self.kinds.with(other.kinds), first_written: self.first_written.min(other.first_written) }
+        Self {
+            kinds: self.kinds.with(other.kinds),
+            first_written: self.first_written.min(other.first_written),
+            live_kinds: self.live_kinds.with(other.live_kinds),
+            noted: self.noted,
+        }
+    }
+
+    pub(crate) fn with_live_kinds(self, live_kinds: Kinds) -> Self {
+        Self { live_kinds, noted: None, ..self }
+    }
+
+    /// Returns the kinds that have been written since the recount `recount_hlc` began.
+    pub(crate) fn noted_since(self, recount_hlc: u64) -> Kinds {
+        self.noted.filter(|(since, _)| *since == recount_hlc).map(|(_, kinds)| kinds).unwrap_or_default()
+    }
+
+    /// Notes that `kinds` are written during a recount.
+    fn noting(self, recount_hlc: u64, kinds: Kinds) -> Self {
+        Self { noted: Some((recount_hlc, self.noted_since(recount_hlc).with(kinds))), ..self }
     }
 }
 
@@ -112,7 +165,7 @@ pub(crate) fn value_kind(value: &Value) -> Kinds {
 pub fn family_prefix(key: &[u8]) -> Option<&[u8]> {
     let mut rest = match key.get(8..)? {
         [key::QUALIFIER, rest @ ..] => rest,
-        [key::COLUMNS, key::COLUMN_ENTRY, rest @ ..] => rest.get(size_of::<u64>()..)?,
+        [key::COLUMNS, key::COLUMN_ENTRY | key::REMOVED_COLUMN, rest @ ..] => rest.get(size_of::<u64>()..)?,
         _ => return None,
     };
     key::take_text_borrowed(&mut rest)?;
@@ -133,6 +186,8 @@ struct FamilyLocation {
     family: String,
     /// The start of their keys.
     prefix: Vec<u8>,
+    /// Whether these are the removed columns.
+    is_removed: bool,
 }
 
 impl<'v> Columns<'v> {
@@ -143,8 +198,19 @@ impl<'v> Columns<'v> {
         let mut columns = Self { narrow: BTreeMap::new(), wide: BTreeSet::new(), locations: Vec::new() };
         for view in views {
             let mut locations = Vec::new();
-            for range in ranges_of(view, ids)? {
-                columns.read_range(view, &range, qualifiers_max, &mut locations)?;
+            if !matches!(ids, Ids::With(_)) {
+                columns.read_range(view, &key::qualifiers(view.keyspace()), qualifiers_max, &mut locations)?;
+            }
+            for group in groups_of(view, ids)? {
+                columns.read_range(
+                    view,
+                    &key::group_columns(view.keyspace(), group),
+                    qualifiers_max,
+                    &mut locations,
+                )?;
+                if view.state().removed_column_hlc != 0 {
+                    locate_removed(view, group, &mut locations)?;
+                }
             }
             columns.locations.push((view, locations));
         }
@@ -167,7 +233,11 @@ impl<'v> Columns<'v> {
                 let family = key::take_text(&mut rest).ok_or_else(malformed)?;
                 let prefix = &key[..key.len() - rest.len()];
                 if locations.last().is_none_or(|last| last.prefix != prefix) {
-                    locations.push(FamilyLocation { family: family.clone(), prefix: prefix.to_vec() });
+                    locations.push(FamilyLocation {
+                        family: family.clone(),
+                        prefix: prefix.to_vec(),
+                        is_removed: false,
+                    });
                 }
 
                 if !self.wide.contains(&family) {
@@ -197,16 +267,26 @@ impl<'v> Columns<'v> {
         &self.wide
     }
 
-    /// Returns the columns of the wide families that have one of `qualifiers`.
+    /// Returns whether [`Self::look_up`] can find any column.
+    pub fn has_unlisted(&self) -> bool {
+        !self.wide.is_empty() || self.locations.iter().flat_map(|(_, all)| all).any(|location| location.is_removed)
+    }
+
+    /// Returns the removed columns, and those of the wide families, that have one of `qualifiers`.
     pub fn look_up(&self, qualifiers: &BTreeSet<&str>) -> Result<BTreeMap<CellName, CellColumn>> {
         let mut found = BTreeMap::new();
         for (view, locations) in &self.locations {
             let mut names = Vec::new();
             let mut keys = Vec::new();
-            for location in locations.iter().filter(|location| self.wide.contains(&location.family)) {
+            for location in
+                locations.iter().filter(|location| location.is_removed || self.wide.contains(&location.family))
+            {
                 for qualifier in qualifiers {
                     let mut key = location.prefix.clone();
-                    key::push_text(&mut key, qualifier.as_bytes());
+                    match location.is_removed {
+                        true => key::push_removed_qualifier(&mut key, qualifier),
+                        false => key::push_text(&mut key, qualifier.as_bytes()),
+                    }
                     keys.push(key);
                     names.push((location.family.as_str(), *qualifier));
                 }
@@ -217,7 +297,11 @@ impl<'v> Columns<'v> {
             }
             for ((family, qualifier), row) in names.into_iter().zip(rows) {
                 if let Some(row) = row {
-                    add(&mut found, (family.to_owned(), qualifier.to_owned()), CellColumn::decode(&row)?);
+                    // A name that one shard has removed may be listed by another.
+                    let column = CellColumn::decode(&row)?;
+                    let listed = self.narrow.get(family).and_then(|listed| listed.get(qualifier));
+                    let column = listed.map_or(column, |listed| listed.with(column));
+                    add(&mut found, (family.to_owned(), qualifier.to_owned()), column);
                 }
             }
         }
@@ -229,25 +313,36 @@ fn add<K: Ord>(columns: &mut BTreeMap<K, CellColumn>, name: K, column: CellColum
     columns.entry(name).and_modify(|listed| *listed = listed.with(column)).or_insert(column);
 }
 
-/// Returns the key ranges of a shard's columns that rows with `ids` may have written.
-fn ranges_of(view: &View, ids: &Ids) -> Result<Vec<Range<Vec<u8>>>> {
-    let keyspace = view.keyspace();
+/// Returns the groups of a shard whose columns rows with `ids` may have written.
+fn groups_of(view: &View, ids: &Ids) -> Result<Vec<IdGroup>> {
     let excluded: Vec<IdGroup> = match ids {
-        Ids::With(prefix) => return Ok(vec![key::group_columns(keyspace, IdGroup::of_prefix(prefix))]),
+        Ids::With(prefix) => return Ok(vec![IdGroup::of_prefix(prefix)]),
         Ids::Without(prefixes) => prefixes.iter().map(|prefix| IdGroup::of_prefix(prefix)).collect(),
         Ids::All => Vec::new(),
     };
 
-    let mut ranges = vec![key::qualifiers(keyspace), key::group_columns(keyspace, IdGroup::PLAIN)];
-    let groups = key::column_groups(keyspace);
-    let mut rows = view.reader().rows(Family::Meta, &groups.start..&groups.end, Direction::Forward)?;
+    let mut groups = vec![IdGroup::PLAIN];
+    let range = key::column_groups(view.keyspace());
+    let mut rows = view.reader().rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
     while let Some((key, _)) = rows.next()? {
-        let group = IdGroup::of_key(key)?;
-        if !excluded.contains(&group) {
-            ranges.push(key::group_columns(keyspace, group));
-        }
+        groups.extend(Some(IdGroup::of_key(key)?).filter(|group| !excluded.contains(group)));
     }
-    Ok(ranges)
+    Ok(groups)
+}
+
+/// Adds the families in which a group has removed columns. It reads one row of each.
+fn locate_removed(view: &View, group: IdGroup, locations: &mut Vec<FamilyLocation>) -> Result<()> {
+    let range = key::removed_columns(view.keyspace(), group);
+    let mut start = range.start.clone();
+    loop {
+        let mut rows = view.reader().rows(Family::Meta, &start..&range.end, Direction::Forward)?;
+        let Some((key, _)) = rows.next()? else { return Ok(()) };
+        let mut rest = &key[range.start.len()..];
+        let family = key::take_text(&mut rest).ok_or_else(|| Error::row("column key", "malformed"))?;
+        let prefix = key[..key.len() - rest.len()].to_vec();
+        start = key::prefix_end(&prefix);
+        locations.push(FamilyLocation { family, prefix, is_removed: true });
+    }
 }
 
 /// Returns the next commands that a shard needs before a kind with `prefix` is declared, or none if it is ready. The
@@ -290,4 +385,25 @@ fn has_unattributed(view: &View) -> Result<bool> {
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_match_their_golden_bytes() {
+        let written = CellColumn::new(Kinds(0x24), Hlc(7));
+        let recounted = written.with_live_kinds(Kinds::INT).noting(9, Kinds::NULL);
+        assert_eq!(written.encode(), [0x24, 0, 0, 0, 0, 0, 0, 0, 7]);
+        assert_eq!(recounted.encode(), [0x24, 0, 0, 0, 0, 0, 0, 0, 7, 4, 1, 0, 0, 0, 0, 0, 0, 0, 9]);
+        for column in [written, written.with_live_kinds(Kinds::INT), recounted] {
+            assert_eq!(CellColumn::decode(&column.encode()).expect("decodes"), column);
+        }
+        assert!(CellColumn::decode(&recounted.encode()[..18]).is_err());
+
+        let key = key::removed_column(galoo_proto::Keyspace(1), IdGroup::PLAIN, "f", "");
+        let hash = [0x2d, 0x06, 0x80, 0x05, 0x38, 0xd3, 0x94, 0xc2];
+        assert_eq!(key[8..], [&[0x17, 2, 0, 0, 0, 0, 0, 0, 0, 0, b'f', 0, 1][..], &hash].concat());
+    }
 }

@@ -1,6 +1,7 @@
 //! The reads of player state through a [view](crate::view).
 
 pub(crate) mod cells;
+mod former;
 pub(crate) mod history;
 pub(crate) mod occupancy;
 pub(crate) mod rollback;

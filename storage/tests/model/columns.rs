@@ -8,7 +8,10 @@ use galoo_storage::{
     engine::WriteBatch,
     inspect::Inspector,
     properties::Kinds,
-    shard::FORMAT_VERSION,
+    shard::{
+        FORMAT_VERSION,
+        recount::{Pass, Scope, Witnesses},
+    },
     view::Ids,
 };
 
@@ -161,4 +164,90 @@ fn columns_match_their_golden_bytes() {
     }
     assert_eq!(kinds, BTreeSet::from(formats::COLUMN_ROWS));
     formats::expect_lines("columns.txt", &lines);
+}
+
+/// Begins a recount, and returns the commands that would end it.
+fn begin_recount(world: &mut World) -> Vec<galoo_proto::command::Recount> {
+    world.apply(Body::Recount(Default::default()));
+    let view = world.view();
+    let scope = Scope { has_properties: true, has_cells: true, has_departures: true, ..Scope::default() };
+    let mut pass = Pass::new(&view, &scope, &Witnesses::default()).expect("reads");
+    while !pass.step(&view).expect("reads") {}
+    pass.commands(view.state().recount_hlc)
+}
+
+fn end_recount(world: &mut World, commands: Vec<galoo_proto::command::Recount>) {
+    assert!(!commands.is_empty());
+    for command in commands {
+        world.apply(Body::Recount(command));
+    }
+}
+
+fn forget(world: &mut World, player: &str) {
+    let range = Some(TokenRange::FULL.into());
+    world.apply(Body::ForgetPlayer(galoo_proto::command::ForgetPlayer { range, player_id: player.to_owned() }));
+}
+
+#[test]
+fn a_recount_keeps_the_cells_that_are_written_while_it_runs() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = new_world(dir.path());
+    put(&mut world, FORMAT_11, "odd", &["s:old"], &int(1));
+    put(&mut world, FORMAT_VERSION, "ann", &["s:cured", "s:again"], &int(1));
+    put(&mut world, FORMAT_VERSION, "odd", &["s:cured", "s:again", "s:dead", "s:revived"], &text());
+    forget(&mut world, "odd");
+    let current = |world: &World| -> BTreeMap<String, Kinds> {
+        let views = [world.view()];
+        let columns = Columns::read(&views, &Ids::All, usize::MAX).expect("reads");
+        columns.narrow()["s"].iter().map(|(name, column)| (name.clone(), column.current_kinds())).collect()
+    };
+
+    // A later recount forgets what was noted for an earlier one, whose results are therefore refused.
+    let before = current(&world);
+    let overtaken = begin_recount(&mut world);
+    let commands = begin_recount(&mut world);
+    end_recount(&mut world, overtaken);
+    assert_eq!(current(&world), before);
+
+    put(&mut world, FORMAT_VERSION, "bob", &["s:again", "s:revived"], &text());
+    end_recount(&mut world, commands);
+    let mixed = Kinds::INT.with(Kinds::STRING);
+    assert_eq!(current(&world), expected(&[("again", mixed), ("cured", Kinds::INT), ("revived", Kinds::STRING)]));
+    assert_eq!(columns_of(&world, &Ids::All)["s:cured"], mixed);
+
+    let views = [world.view()];
+    let columns = Columns::read(&views, &Ids::All, usize::MAX).expect("reads");
+    let removed = columns.look_up(&BTreeSet::from(["dead", "old", "unknown"])).expect("reads");
+    let removed: Vec<_> = removed.iter().map(|((_, name), column)| (name.as_str(), column.current_kinds())).collect();
+    assert_eq!(removed, [("dead", Kinds::STRING), ("old", Kinds::INT)]);
+}
+
+#[test]
+fn a_recount_keeps_the_properties_that_are_written_while_it_runs() {
+    use galoo_proto::command::{AppendEvents, PropertyKinds};
+    use galoo_storage::{properties::ColumnType, view::Catalog};
+
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = new_world(dir.path());
+    let append = |world: &mut World, player: &str, names: &[&str], json: &str, kinds: Kinds| {
+        let members: Vec<_> = names.iter().map(|name| format!("{name:?}:{json}")).collect();
+        let properties = format!("{{{}}}", members.join(","));
+        let event = Event { player_id: player.to_owned(), event_type: "e".to_owned(), properties, ..Event::default() };
+        let properties = names.iter().map(|name| PropertyKinds { name: (*name).to_owned(), kinds: kinds.0.into() });
+        let range = Some(TokenRange::FULL.into());
+        let append =
+            AppendEvents { range, events: vec![event], properties: properties.collect(), ..Default::default() };
+        world.apply(Body::Append(append));
+    };
+    append(&mut world, "ann", &["cured", "again", "kept"], "1", Kinds::INT);
+    append(&mut world, "odd", &["cured", "again"], r#""x""#, Kinds::STRING);
+    append(&mut world, "bob", &["kept"], r#""x""#, Kinds::STRING);
+    forget(&mut world, "odd");
+
+    let commands = begin_recount(&mut world);
+    append(&mut world, "bob", &["again"], "true", Kinds::BOOL);
+    end_recount(&mut world, commands);
+    let catalog = Catalog::of(&[world.view()]).expect("reads");
+    let types: Vec<_> = catalog.iter().map(|(name, entry)| (name, entry.column_type)).collect();
+    assert_eq!(types, [("again", ColumnType::Text), ("cured", ColumnType::Int), ("kept", ColumnType::Text)]);
 }

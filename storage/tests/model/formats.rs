@@ -199,19 +199,22 @@ fn every_format_matches_its_golden_bytes() {
         }
     }
 
-    let without_columns = |mut rows: Vec<String>| {
+    let comparable = |mut rows: Vec<String>| {
+        // Since format 13, a deleted cell has no row.
+        rows.retain(|row| !(row.contains("CurrentCell") && row.contains("values: []")));
         rows.retain(|row| !COLUMN_ROWS.iter().any(|kind| row.contains(&format!("kind: {kind:?}"))));
         rows
     };
-    let now = without_columns(content(&world.engine, &world.files).expect("reads"));
+    let now = comparable(content(&world.engine, &world.files).expect("reads"));
     for version in fs::read_dir(GOLDEN).expect("lists") {
         let golden = version.expect("lists").path();
         let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("directory"));
         let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
         segments.iter().for_each(|segment| install_segment(&golden, &files, segment));
-        assert_eq!(without_columns(content(&engine, &files).expect("reads")), now, "{}", golden.display());
+        assert_eq!(comparable(content(&engine, &files).expect("reads")), now, "{}", golden.display());
         // Replaying each version's log gives that version's outcomes.
-        let mut shard = open(&(Arc::new(MemoryEngine::default()) as Arc<dyn Engine>), &files, KEYSPACE);
+        let replayed: Arc<dyn Engine> = Arc::new(MemoryEngine::default());
+        let mut shard = open(&replayed, &files, KEYSPACE);
         for (index, line) in (1..).zip(fs::read_to_string(golden.join("commands.txt")).expect("reads").lines()) {
             let (command, outcome) = line.split_once(' ').expect("two words");
             let outcome = Outcome::decode(bytes(outcome).as_slice()).expect("decodes");
@@ -222,6 +225,10 @@ fn every_format_matches_its_golden_bytes() {
                 golden.display()
             );
         }
+        let cells = |engine: &Arc<dyn Engine>| -> Vec<_> {
+            rows(engine.as_ref()).into_iter().filter(|row| row.0 == Family::Cells).collect()
+        };
+        assert_eq!(cells(&replayed), cells(&engine), "{}", golden.display());
     }
 }
 
@@ -249,7 +256,7 @@ fn format_12_repeats_the_golden_files_of_format_11() {
 }
 
 /// A cluster at version 3 still writes format 12, so the tests of the golden files of format 13 must guard it too. The
-/// next test guards the segments, which differ, and the deletions have a test of their own.
+/// next test guards the segments, which differ. The deletions and the rows of cells have other tests.
 #[test]
 fn format_13_repeats_the_golden_files_of_format_12() {
     let segments = format!("meta {}", hex::encode(key::segments(KEYSPACE).start));
@@ -258,7 +265,9 @@ fn format_13_repeats_the_golden_files_of_format_12() {
         let read = |version: &str| -> Vec<String> {
             let text = fs::read_to_string(Path::new(GOLDEN).join(version).join(&name)).expect("reads");
             // The first field of a command and of a shard's state is its format.
-            text.lines().filter(|line| !line.starts_with(&segments)).map(|line| line.replace("080d", "080c")).collect()
+            let is_repeated =
+                |line: &&str| !line.starts_with(&segments) && (name != "rows.txt" || !line.starts_with("cells "));
+            text.lines().filter(is_repeated).map(|line| line.replace("080d", "080c")).collect()
         };
         assert!(
             name.ends_with(".parquet")

@@ -25,10 +25,14 @@ fn write(world: &mut World, qualifier: &str, value: Option<Value>, ttl_ms: Optio
 
 /// Reads the whole history of p0 in pages of `limit` changes.
 fn changes(view: &View, limit: usize) -> Vec<CellChange> {
+    changes_of(view, "p0", limit)
+}
+
+pub(super) fn changes_of(view: &View, player: &str, limit: usize) -> Vec<CellChange> {
     let mut query = HistoryQuery { selection: Selection::Row, times: Hlc(0)..NEVER, cursor: None, limit };
     let mut all = Vec::new();
     loop {
-        let page = view.history("p0", &query).expect("reads");
+        let page = view.history(player, &query).expect("reads");
         assert!(page.changes.len() <= limit);
         all.extend(page.changes);
         query.cursor = page.next;

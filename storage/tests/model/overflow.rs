@@ -48,7 +48,7 @@ fn overflow_cells_are_outside_the_row_and_its_history() {
 
     let view = world.view();
     assert!(view.row_version("p0").expect("reads") > version);
-    assert!(view.has_overflow("p0").expect("reads") && !view.is_half_full("p0").expect("reads"));
+    assert!(view.has_overflow("p0").expect("reads") && view.occupancy("p0").expect("reads").0 <= 1);
     assert_eq!(view.cells("p0", &Selection::Cell(&family, "0").into()).expect("reads")[0].value, Some(large));
     assert_eq!(stored_rows(&world, Family::Cells, &key::overflow_cells(KEYSPACE, "p0")), 19);
     assert_eq!(stored_rows(&world, Family::History, &key::player(KEYSPACE, "p0")), 0);
@@ -155,13 +155,13 @@ fn deleted_cells_neither_fill_a_row_nor_count() {
         write(&mut world, "p0", vec![mutation("m", number, Change::Put(value.clone()))]);
         write(&mut world, "p0", vec![mutation("m", number, Change::Delete(0))]);
     }
-    assert!(!world.view().is_half_full("p0").expect("reads"));
+    assert!(world.view().occupancy("p0").expect("reads").1 < 1 << 20);
     assert_eq!(world.view().count_family("p0", "m", 9).expect("reads"), 0);
 
     write(&mut world, "p0", ["0", "x", "y"].map(|name| mutation("m", name, Change::Put(int(1)))).into());
     assert_eq!([2, 9].map(|count_max| world.view().count_family("p0", "m", count_max).expect("reads")), [2, 3]);
     let (cells, unread) = world.view().read_ahead("p0", ("m", ""), 2, usize::MAX).expect("reads");
-    assert_eq!((cells.len(), unread.as_deref()), (1, Some("10")));
+    assert_eq!((cells.len(), unread.as_deref()), (2, Some("y")));
 
     // The header still counts a cell that has expired.
     write(&mut world, "p0", vec![Mutation { ttl_ms: Some(1), ..mutation("m", "w", Change::Put(int(1))) }]);

@@ -70,7 +70,8 @@ fn a_write_beyond_the_row_size_limit_is_rejected() {
     }
 }
 
-/// A read reports a row with many dead cells as a sparse range, and compacting that range removes them.
+/// Before format 13, a deleted cell keeps a row. A read reports many dead ones as a sparse range, and compacting that
+/// range removes them.
 #[test]
 fn a_row_with_many_deleted_cells_is_swept() {
     let dir = tempfile::tempdir().expect("directory");
@@ -79,7 +80,8 @@ fn a_row_with_many_deleted_cells_is_swept() {
     let mut apply = |change: &dyn Fn(usize) -> Mutation, count: usize| {
         let mutations = (0..count).map(change).collect();
         let (range, player_id) = (Some(TokenRange::FULL.into()), "p0".to_owned());
-        world.apply(Body::Mutate(MutatePlayer { range, player_id, mutations, ..MutatePlayer::default() }));
+        let mutate = MutatePlayer { range, player_id, mutations, ..MutatePlayer::default() };
+        world.apply_in_format(12, Body::Mutate(mutate));
     };
     let cell = |position: usize, change| Mutation {
         family: "s".to_owned(),
@@ -111,4 +113,121 @@ fn a_row_with_many_deleted_cells_is_swept() {
     assert_eq!(dead_rows(world.engine.as_ref(), Family::Cells, to), 0);
     read(&world, &sparse);
     assert_eq!(sparse.take(), None);
+}
+
+/// Returns the number of rows and tombstones that RocksDB visits for `work`.
+fn visited_keys(work: impl FnOnce()) -> u64 {
+    use rocksdb::perf::{PerfContext, PerfMetric};
+    let context = PerfContext::default();
+    let visits = || -> u64 {
+        let metrics = [PerfMetric::InternalKeySkippedCount, PerfMetric::InternalDeleteSkippedCount];
+        metrics.into_iter().map(|metric| context.metric(metric)).sum()
+    };
+    let before = visits();
+    work();
+    visits() - before
+}
+
+/// Returns the keys that are visited to read the head of a queue, and to write under a precondition on its row. `dead`
+/// cells precede the head, and maintenance has served the reports of earlier reads.
+fn cost_of_queue(dead: usize, has_expired: bool) -> [u64; 2] {
+    use galoo_proto::value::{Precondition, precondition::Test};
+    use galoo_storage::{
+        engine::Direction,
+        view::{CellQuery, PageBounds},
+    };
+
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), open_rocks(dir.path()), None);
+    let mutate = |cells: std::ops::Range<usize>, change: Change, ttl_ms, preconditions| {
+        let cell = |number: usize| Mutation {
+            family: "queue".to_owned(),
+            qualifier: format!("{number:06}"),
+            change: Some(change.clone()),
+            ttl_ms,
+            ..Mutation::default()
+        };
+        let (range, player_id, mutations) = (Some(TokenRange::FULL.into()), "p0".to_owned(), cells.map(cell).collect());
+        Body::Mutate(MutatePlayer { range, player_id, mutations, preconditions, ..MutatePlayer::default() })
+    };
+    world.apply(mutate(dead..dead + 10, Change::Put(int(1)), None, Vec::new()));
+    for first in (0..dead).step_by(500) {
+        world.apply(mutate(first..first + 500, Change::Put(int(1)), has_expired.then_some(1), Vec::new()));
+        if !has_expired {
+            world.apply(mutate(first..first + 500, Change::Delete(Null::Null.into()), None, Vec::new()));
+        }
+    }
+    world.apply(mutate(dead..dead + 1, Change::Put(int(2)), None, Vec::new()));
+
+    let sparse = Arc::<SparseRanges>::default();
+    let page = PageBounds { after: None, direction: Direction::Forward, cells_max: 1, bytes_max: usize::MAX };
+    let head = |world: &World, as_of| {
+        let query = CellQuery { selection: Selection::Family("queue"), as_of, versions: 1 };
+        world.view().with_sparse(sparse.clone()).cell_page("p0", &query, &page).expect("reads").0.remove(0).qualifier
+    };
+    head(&world, None);
+    if let Some((_, player)) = sparse.take_expired() {
+        for command in world.view().retirements(&player).expect("reads") {
+            world.apply(Body::RetireCells(command));
+        }
+        head(&world, None);
+    }
+    while let Some((family, range)) = world.engine.take_sparse_range() {
+        world.engine.compact(family, Some(&range.start..&range.end)).expect("compacts");
+    }
+    assert_eq!(head(&world, Some(Hlc::from_millis(1_001))), "000000", "the history is kept");
+
+    let read = visited_keys(|| assert_eq!(head(&world, None), format!("{dead:06}")));
+    world.apply(mutate(dead + 10..dead + 11, Change::Put(int(1)), Some(1), Vec::new()));
+    let exists = vec![Precondition { test: Some(Test::Exists(Null::Null.into())), ..Precondition::default() }];
+    [read, visited_keys(|| drop(world.apply(mutate(dead..dead + 1, Change::Put(int(3)), None, exists))))]
+}
+
+#[test]
+fn the_cost_of_a_queue_does_not_grow_with_its_dead_cells() {
+    for has_expired in [false, true] {
+        let [few, many] = [2_000, 20_000].map(|dead| cost_of_queue(dead, has_expired));
+        assert!(few == many && few.iter().all(|keys| (1..50).contains(keys)), "{few:?} and {many:?}");
+    }
+}
+
+#[test]
+fn pages_of_the_past_have_the_deleted_cells_in_both_directions() {
+    use galoo_storage::{
+        engine::Direction,
+        view::{CellQuery, PageBounds},
+    };
+
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    let mut apply = |qualifier: &str, change| {
+        let (family, qualifier) = ("s".to_owned(), qualifier.to_owned());
+        let mutations = vec![Mutation { family, qualifier, change: Some(change), ..Mutation::default() }];
+        let (range, player_id) = (Some(TokenRange::FULL.into()), "p0".to_owned());
+        world.apply(Body::Mutate(MutatePlayer { range, player_id, mutations, ..MutatePlayer::default() }));
+    };
+    // The versions of "c" are too many to be skipped one by one.
+    let names = ["a", "b", "c", "c\0", "d"];
+    names.into_iter().chain(["c"; 50]).for_each(|name| apply(name, Change::Put(int(1))));
+    ["a", "c", "c\0"].into_iter().for_each(|name| apply(name, Change::Delete(Null::Null.into())));
+
+    let query = CellQuery { selection: Selection::Row, as_of: Some(Hlc::from_millis(1_020)), versions: 1 };
+    for (direction, cells_max) in
+        [Direction::Forward, Direction::Backward].into_iter().flat_map(|to| [(to, 1), (to, 9)])
+    {
+        let mut found: Vec<String> = Vec::new();
+        loop {
+            let after = found.last().map(|last| ("s", last.as_str()));
+            let page = PageBounds { after, direction, cells_max, bytes_max: usize::MAX };
+            let (cells, has_more) = world.view().cell_page("p0", &query, &page).expect("reads");
+            found.extend(cells.into_iter().map(|cell| cell.qualifier));
+            if !has_more {
+                break;
+            }
+        }
+        if direction == Direction::Backward {
+            found.reverse();
+        }
+        assert_eq!(found, names);
+    }
 }

@@ -74,6 +74,8 @@ pub(super) enum Step {
     Undeclare(u8),
     /// Advances the garbage collection time to this many commands ago.
     MoveGcTime(u64),
+    /// Moves the expired cells of a player to the history.
+    Retire(u8),
     /// Flushes and compacts the engine, which removes dead rows.
     Compact,
     Flush,
@@ -127,6 +129,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         12 => (0..PLAYERS, prop::option::of(precondition()), edits, any::<bool>())
             .prop_map(|(player, precondition, edits, with_event)| Step::Change { player, precondition, edits, with_event }),
         3 => (0u64..8).prop_map(Step::MoveGcTime),
+        3 => (0..PLAYERS).prop_map(Step::Retire),
         4 => Just(Step::Compact),
         1 => Just(Step::Flush),
         1 => Just(Step::Crash),
@@ -601,7 +604,19 @@ pub(super) fn run(steps: &[Step], world: &mut World) {
                 }
                 model.pass(world);
             }
-            Step::Compact if world.log.is_empty() => {}
+            Step::Retire(_) | Step::Compact if world.log.is_empty() => {}
+            Step::Retire(player) => {
+                let player = player_id(usize::from(*player));
+                let time = world.view().hlc();
+                let history = super::history::changes_of(&world.view(), &player, 3);
+                for command in world.view().retirements(&player).expect("reads") {
+                    world.apply(Body::RetireCells(command));
+                    model.pass(world);
+                }
+                let mut after = super::history::changes_of(&world.view(), &player, 3);
+                after.retain(|change| change.version <= time.0);
+                assert_eq!(after, history);
+            }
             Step::Compact => {
                 world.engine.flush().expect("flushes");
                 world.shard.persisted().expect("reads");

@@ -93,6 +93,8 @@ impl CapacityCheck {
             | Body::AppendParts(_)
             | Body::AppendRecords(_)
             | Body::AttributeColumns(_)
+            | Body::Recount(_)
+            | Body::RetireCells(_)
             | Body::CloseSource(_)
             | Body::DeclareIndexes(_)
             | Body::MaintainIndex(_)

@@ -5,7 +5,6 @@
 //! applies retention.
 
 use std::{
-    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -58,12 +57,6 @@ const ROUND: Duration = Duration::from_millis(250);
 const DEAD_BYTES_MAX: u64 = 512 << 20;
 /// If no segment was built for this long and clients are not writing, any amount of dead bytes is compacted away.
 const IDLE_COMPACTION_DELAY: Duration = Duration::from_secs(10);
-
-/// Minimum interval between compactions of sparse ranges, where reads skipped many dead cells.
-const SPARSE_DELAY: Duration = Duration::from_secs(5);
-/// Minimum time before the same sparse range is compacted again. Dead cells that an open read or a pending flush
-/// retains do not disappear at once.
-const SPARSE_REPEAT_DELAY: Duration = Duration::from_secs(600);
 
 /// While clients write little, the builder pauses for this multiple of each segment's build time: about 2% of a core.
 const PAUSE_FACTOR: u32 = 50;
@@ -127,7 +120,6 @@ struct Build {
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut dead_bytes = 0;
     let mut dropped_at = Instant::now();
-    let mut compacted_ranges = Vec::new();
     let activity = WriteActivity::new(Instant::now());
     let builder = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR).keeping_up(1);
     let holds = RetentionHolds::default();
@@ -180,17 +172,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         // Reclaim the space of chunks that have become segments.
         if needs_engine_compaction(dead_bytes, dropped_at.elapsed(), work.activity.write) {
             dead_bytes = 0;
-            compact_engine(&node, Family::Chunks, None, &mut stopped).await;
-        }
-
-        // Compact at most one range in which reads skipped many dead cells.
-        compacted_ranges.retain(|(_, at): &(Range<Vec<u8>>, Instant)| at.elapsed() < SPARSE_REPEAT_DELAY);
-        if compacted_ranges.last().is_none_or(|(_, at)| at.elapsed() >= SPARSE_DELAY)
-            && let Some(range) = node.reads.sparse().take()
-            && !compacted_ranges.iter().any(|(earlier, _)| *earlier == range)
-        {
-            compacted_ranges.push((range.clone(), Instant::now()));
-            compact_engine(&node, Family::Cells, Some(range), &mut stopped).await;
+            compact_chunks(&node, &mut stopped).await;
         }
 
         if let Err(failure) = truncator.next(&node).await {
@@ -209,23 +191,18 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     }
 }
 
-/// Compacts the engine's files to reclaim dead data: chunks that became segments, or the cells in `range`.
+/// Compacts the engine's files to reclaim the chunks that became segments.
 ///
 /// Shutdown does not wait for the compaction; [`crate::Node::stop`] cancels it.
-async fn compact_engine(
-    node: &Components,
-    family: Family,
-    range: Option<Range<Vec<u8>>>,
-    stopped: &mut watch::Receiver<bool>,
-) {
+async fn compact_chunks(node: &Components, stopped: &mut watch::Receiver<bool>) {
     let engine = node.local.engine().clone();
-    let rewrite = move || engine.compact(family, range.as_ref().map(|range| &*range.start..&*range.end));
+    let rewrite = move || engine.compact(Family::Chunks, None);
     let result = tokio::select! {
         result = blocking(rewrite) => result,
         _ = stopped.wait_for(|stopped| *stopped) => return,
     };
     match result {
-        Ok(Ok(())) => debug!(family = family.name(), "engine compaction completed"),
+        Ok(Ok(())) => debug!("engine compaction completed"),
         Ok(Err(failure)) => warn!(%failure, "engine compaction failed"),
         Err(failure) => warn!(%failure, "engine compaction failed"),
     }

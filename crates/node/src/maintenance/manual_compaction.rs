@@ -1,4 +1,5 @@
-//! Manual compaction: converts all events stored at the time of the request into as few segments as possible.
+//! Manual compaction: converts all events stored at the time of the request into as few segments as possible,
+//! and rewrites the state without its dead rows.
 //!
 //! A request covers only this node's replicas of one game. This module tracks it; the compactor and the merger do the
 //! work.

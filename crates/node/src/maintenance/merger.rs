@@ -43,6 +43,8 @@ const ROUND: Duration = Duration::from_secs(1);
 const RETIRED_BYTES_MAX: u64 = 4 << 30;
 /// Interval between checks of a shard's segments for erased events.
 const ERASURE_ROUND: Duration = Duration::from_secs(5);
+/// How long a manual compaction of state waits for older snapshots. It then leaves the rows that they can read.
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Delay before a shard's failed merge is retried.
 const FAILED_DELAY: Duration = Duration::from_secs(60);
 
@@ -84,6 +86,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
                 clean: None,
                 cold_copies: None,
                 has_deleted_entries: false,
+                removed_columns: (0, None),
                 is_idle: false,
             });
             let node = &node;
@@ -158,6 +161,9 @@ struct ShardMergeState {
     cold_copies: Option<HashSet<Arc<str>>>,
     /// Erasure entries were deleted, and the compaction that removes them from the engine's files has not succeeded.
     has_deleted_entries: bool,
+    /// The HLC of the latest removal of cell names. Until they have left the engine's files, also a snapshot mark from
+    /// after it.
+    removed_columns: (u64, Option<u64>),
     /// The shard needs no work until it changes.
     is_idle: bool,
 }
@@ -197,6 +203,7 @@ impl MergeContext<'_> {
             Err(error) if error.is_transient() => return Ok(None),
             view => view?,
         };
+        self.compact_removed_columns(view.state().removed_column_hlc, shard_state).await?;
         let from_ms = view.state().events_from_ms;
         let open = view.state().open.unwrap_or_default().id;
         let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
@@ -236,7 +243,10 @@ impl MergeContext<'_> {
         let is_quiescent = self.is_first && shard_state.since.elapsed() >= quiescent_after;
         let can_merge = view.sources()?.iter().filter(|source| source.rows() > 0).count() > 1;
         let merged = self.merge(view, is_quiescent).await?;
-        shard_state.is_idle = merged.is_none() && hides_nothing && (is_quiescent || !can_merge);
+        shard_state.is_idle = merged.is_none()
+            && hides_nothing
+            && (is_quiescent || !can_merge)
+            && shard_state.removed_columns.1.is_none();
         Ok(merged)
     }
 
@@ -329,6 +339,20 @@ impl MergeContext<'_> {
         Ok(())
     }
 
+    /// Compacts removed cell names out of the engine's files, once no snapshot can see them.
+    async fn compact_removed_columns(&self, removed_hlc: u64, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
+        let engine = self.node.local.engine().clone();
+        if shard_state.removed_columns.1.is_some_and(|mark| !engine.has_snapshot_before(mark)) {
+            let rows = key::keyspace_range(self.keyspace);
+            blocking(move || engine.compact(Family::Meta, Some(&rows.start..&rows.end))).await??;
+            shard_state.removed_columns.1 = None;
+        }
+        if matches!(shard_state.removed_columns, (known_hlc, None) if known_hlc < removed_hlc) {
+            shard_state.removed_columns = (removed_hlc, Some(self.node.local.engine().snapshot_mark()));
+        }
+        Ok(())
+    }
+
     /// Drops chunks and segments whose events have all expired.
     async fn drop_sources(&self, view: View, sources: Vec<Source>) -> anyhow::Result<Option<Vec<record::Segment>>> {
         let events: u64 = sources.iter().map(Source::rows).sum();
@@ -337,6 +361,36 @@ impl MergeContext<'_> {
         let dropped = self.node.local.commit_to_shard(self.shard, self.keyspace, commit).await?;
         debug!(shard = %self.shard, events, committed = dropped.is_some(), "dropped expired events");
         Ok(dropped)
+    }
+
+    /// Rewrites the shard's state without the values that are deleted or older than its history.
+    async fn compact_state(&self, view: View) -> anyhow::Result<()> {
+        if view.state().state_hlc == 0 {
+            return Ok(());
+        }
+        let gc = Hlc(view.state().gc_hlc);
+        drop(view);
+
+        // The engine may drop rows only once that time is durable, and no older snapshot is left.
+        let engine = self.node.local.engine().clone();
+        let keyspace = self.keyspace;
+        let compact = move || -> galoo_storage::Result<()> {
+            engine.flush()?;
+            engine.set_gc_time(keyspace, gc);
+            let mark = engine.snapshot_mark();
+            let deadline = Instant::now() + SNAPSHOT_WAIT_MAX;
+            while engine.has_snapshot_before(mark) && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            let rows = key::keyspace_range(keyspace);
+            let families = [Family::Cells, Family::History, Family::Producers];
+            families.into_iter().try_for_each(|family| engine.compact(family, Some(&rows.start..&rows.end)))
+        };
+        let mut stopped = self.stopped.clone();
+        tokio::select! {
+            compacted = blocking(compact) => Ok(compacted??),
+            _ = stopped.wait_for(|stopped| *stopped) => anyhow::bail!("the node is stopping"),
+        }
     }
 
     /// Merges segments. If `is_quiescent` is true, the shard is idle and even a few segments are merged.
@@ -376,6 +430,7 @@ impl MergeContext<'_> {
         let old = || segments.iter().position(is_old).filter(|_| mode == MergeMode::Always).map(|at| at..at + 1);
         let Some(chosen) = choose_merge(policy, &segments, mode).or_else(old) else {
             if let Some(through) = manual_through.filter(|_| is_built) {
+                self.compact_state(view).await?;
                 self.node.maintenance.manual_compactions().done(self.shard, through);
             }
             return Ok(None);

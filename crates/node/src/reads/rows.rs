@@ -74,9 +74,9 @@ impl RowSnapshot {
         Ok(self.view(player)?.last_write_version(player)?)
     }
 
-    /// Returns whether the row has reached half of one of its limits.
-    pub fn is_half_full(&self, player: &str) -> Result<bool, NodeError> {
-        Ok(self.view(player)?.is_half_full(player)?)
+    /// Returns the number of the row's cells and their size, as its limits count them.
+    pub fn occupancy(&self, player: &str) -> Result<(u64, u64), NodeError> {
+        Ok(self.view(player)?.occupancy(player)?)
     }
 
     /// Returns the number of cells in a family, or `count_max` if that is less. It rarely visits many deleted cells.

@@ -22,7 +22,8 @@ use crate::{
     },
     lifecycle::rejoin,
     maintenance::{
-        cold_sweeper, compactor, divergence, indexer, merger, offloader, repair, row_builder, row_merger, scrubber,
+        cold_sweeper, compactor, divergence, indexer, merger, offloader, recounter, repair, row_builder, row_merger,
+        scrubber, sparse_rows,
     },
     runtime::resources::memory::{self, QueryMemory},
     writes::transaction_sweeper,
@@ -58,13 +59,14 @@ impl Workers {
         }
 
         // These wait for other nodes, so a shutdown does not wait for them.
-        drive!(change_logs, leaderboards, move_expirer, mover, reconciler, state_indexer, table_sweeper);
+        drive!(change_logs, leaderboards, move_expirer, mover, reconciler, recounter, state_indexer, table_sweeper);
         start!(current, cutover);
         start!(current, gauges);
         start!(current, leaderboard_ends);
         start!(current, rebuilder);
         start!(current, resize);
         start!(current, retyper);
+        start!(current, sparse_rows);
         start!(current, topics);
         start!(current, transaction_sweeper);
         supervisor.spawn("watchdog", node.local().watchdog().clone().run());

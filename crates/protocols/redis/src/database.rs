@@ -333,10 +333,12 @@ impl Database {
             // A snapshot of no rows has no time.
             now_ms: Some(rows.now_ms()).filter(|now| *now != 0).unwrap_or_else(|| self.node.clock().cluster_time_ms()),
             is_version_3: self.node.local().cluster_version() >= ClusterVersion::V3,
+            is_version_4: self.node.local().cluster_version() >= ClusterVersion::V4,
+            invariant_families: self.invariant_families(),
             listings: listings.clone(),
         };
         let job = |read_bytes_max, reply_bytes_max| {
-            let (rows, units, families) = (rows.clone(), units.to_vec(), self.invariant_families());
+            let (rows, units, families) = (rows.clone(), units.to_vec(), environment.invariant_families.clone());
             let environment = environment.clone();
             let new_context = move || Context::new(Some(rows.clone()), environment.clone(), read_bytes_max);
             move || evaluate(new_context, &units, reply_bytes_max, &families)

@@ -17,8 +17,14 @@ use crate::{
 /// Spaces separate the arguments, so scripts use tabs. Panics if a command breaks its contract with the executor, or
 /// finds that an earlier command has corrupted a collection.
 pub fn fuzz_commands(bytes: &[u8]) -> usize {
-    let environment =
-        Environment { services: Arc::default(), now_ms: 1_000_000, is_version_3: true, listings: Default::default() };
+    let environment = Environment {
+        services: Arc::default(),
+        now_ms: 1_000_000,
+        is_version_3: true,
+        is_version_4: true,
+        invariant_families: Vec::new(),
+        listings: Default::default(),
+    };
     // The limits of the first evaluation stop an endless script soon.
     let mut context = Context::new(None, environment, SMALL_BYTES_MAX);
     let mut succeeded = 0;

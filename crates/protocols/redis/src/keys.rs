@@ -32,7 +32,30 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::read("expiretime", 2, Keys::ONE, |context, args| ttl(context, args, TimeUnit::UNIX_SECONDS)),
     Command::read("pexpiretime", 2, Keys::ONE, |context, args| ttl(context, args, TimeUnit::UNIX_MILLISECONDS)),
     Command::write("persist", 2, Keys::ONE, persist),
+    Command::read("memory", -2, Keys::Range { first: 2, last: 2, step: 1 }, memory_usage),
 ];
+
+/// The number of elements from which `MEMORY USAGE` estimates by default, as in Redis, and at most.
+const SAMPLES_DEFAULT: usize = 5;
+const SAMPLES_MAX: usize = 100;
+
+/// Evaluates `MEMORY USAGE key [SAMPLES count]`. A count of 0 asks for all elements.
+fn memory_usage(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error> {
+    if !is(&args[1], "usage") {
+        return Err(Error::new("unsupported command 'memory': Galoo supports only MEMORY USAGE"));
+    }
+    let samples = match &args[2..] {
+        [] => return Err(Error::arity("memory|usage")),
+        [_] => SAMPLES_DEFAULT,
+        [_, option, count] if is(option, "samples") => match usize::try_from(integer(count)?) {
+            Ok(0) => SAMPLES_MAX,
+            Ok(count) => count.min(SAMPLES_MAX),
+            Err(_) => return Err(Error::SYNTAX),
+        },
+        _ => return Err(Error::SYNTAX),
+    };
+    Ok(context.estimate_bytes(&args[2], samples)?.map_or(Reply::Null, Reply::count))
+}
 
 /// The way in which a command states a time.
 #[derive(Clone, Copy, PartialEq)]

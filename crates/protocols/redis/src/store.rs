@@ -5,6 +5,7 @@
 
 mod collection;
 mod entry;
+mod headers;
 pub(crate) mod layout;
 mod listing;
 mod overflow;
@@ -40,6 +41,8 @@ use crate::{
 
 /// More cells than fit in one commit.
 const COMMIT_CELLS_MAX: u64 = 100_000;
+/// The approximate stored size of a header, without its key.
+const KEY_OVERHEAD_BYTES: usize = 64;
 /// The most pages of an empty collection that are deleted one by one.
 const DELETED_PAGES_MAX: usize = 32;
 
@@ -65,7 +68,7 @@ impl Kind {
 
 /// The state of a key before the current command changed it.
 enum Undo {
-    Header { header: Option<Header>, changed_by: u64 },
+    Header { header: Option<Header>, changed_by: u64, is_in_overflow: bool },
     Cell { layer: Layer, qualifier: String, change: Option<Change> },
     Family { layer: Layer, changes: Changes },
 }
@@ -86,6 +89,9 @@ pub(crate) struct Environment {
     /// The time of the snapshot in Unix milliseconds.
     pub now_ms: u64,
     pub is_version_3: bool,
+    pub is_version_4: bool,
+    /// The families that the game's invariants cover.
+    pub invariant_families: Vec<String>,
     pub listings: Listings,
 }
 
@@ -95,6 +101,8 @@ pub(crate) struct Context {
     services: Arc<Services>,
     now_ms: u64,
     is_version_3: bool,
+    is_version_4: bool,
+    invariant_families: Vec<String>,
     is_small: bool,
     database: u8,
     /// The position in `entries` of each open key, by its database followed by its name.
@@ -104,6 +112,8 @@ pub(crate) struct Context {
     command: u64,
     undo: Vec<(usize, Undo)>,
     write_bytes: usize,
+    /// An upper bound of the number of cells that the commands add to public families.
+    public_cells: u64,
     is_full: bool,
     /// The error of [`Self::abort`].
     aborted: Option<String>,
@@ -121,6 +131,8 @@ impl Context {
             services: environment.services,
             now_ms: environment.now_ms,
             is_version_3: environment.is_version_3,
+            is_version_4: environment.is_version_4,
+            invariant_families: environment.invariant_families,
             is_small: read_bytes_max <= SMALL_BYTES_MAX,
             database: 0,
             indexes: HashMap::new(),
@@ -128,6 +140,7 @@ impl Context {
             command: 1,
             undo: Vec::new(),
             write_bytes: 0,
+            public_cells: 0,
             is_full: false,
             aborted: None,
             messages: Vec::new(),
@@ -201,7 +214,11 @@ impl Context {
         while let Some((index, undo)) = self.undo.pop().filter(|_| result.is_err()) {
             let entry = &mut self.entries[index];
             match undo {
-                Undo::Header { header, changed_by } => (entry.header, entry.changed_by) = (header, changed_by),
+                Undo::Header { header, changed_by, is_in_overflow } => {
+                    entry.header = header;
+                    entry.changed_by = changed_by;
+                    entry.is_header_in_overflow = is_in_overflow;
+                }
                 Undo::Cell { layer, qualifier, change } => drop(entry.layer(layer).replace(&qualifier, change)),
                 Undo::Family { layer, changes } => entry.layer(layer).changes = changes,
             }
@@ -220,6 +237,7 @@ impl Context {
                 self.delete_empty(index)?;
                 self.entries[index].adopt_public_cells(&mut self.source)?;
             }
+            self.choose_header_family(index)?;
         }
         self.check_overflow_bytes()?;
         self.check_write_bytes()
@@ -286,6 +304,15 @@ impl Context {
     /// Returns the changes of all commands, by player.
     pub fn into_mutations(self) -> BTreeMap<String, Vec<Mutation>> {
         let mut mutations = BTreeMap::<_, Vec<_>>::new();
+        let mut added_headers = BTreeMap::<&str, i64>::new();
+        for entry in self.entries.iter().filter(|entry| entry.changed_by != 0 && entry.is_header_in_overflow) {
+            *added_headers.entry(&entry.private.player).or_default() += entry.added_overflow_headers();
+        }
+        for (player, added) in added_headers.into_iter().filter(|(_, added)| *added != 0) {
+            let stored = self.source.overflow_keys[player];
+            mutations.insert(player.to_owned(), headers::count_mutations(stored, added).collect());
+        }
+
         for entry in self.entries.into_iter().filter(|entry| entry.changed_by != 0) {
             let of_player = mutations.entry(entry.private.player.clone()).or_default();
             entry.mutations(self.now_ms, of_player);
@@ -402,6 +429,17 @@ impl Context {
         Ok(())
     }
 
+    /// Estimates the size of a key's names and values from up to `samples` elements. Returns `None` if it does not exist.
+    pub fn estimate_bytes(&mut self, key: &[u8], samples: usize) -> Result<Option<u64>, Error> {
+        let Some(kind) = self.kind(key)? else { return Ok(None) };
+        let content = if kind == Kind::String {
+            self.string(key)?.map_or(0, |value| value.len() as u64)
+        } else {
+            self.collection(key, kind)?.estimate_bytes(samples)?
+        };
+        Ok(Some((KEY_OVERHEAD_BYTES + key.len()) as u64 + content))
+    }
+
     /// Returns a number that changes with the key, for `WATCH`. Returns `None` if a command here has changed the key.
     pub fn fingerprint(&mut self, key: &[u8]) -> Result<Option<u64>, Error> {
         let index = self.open(key)?;
@@ -464,7 +502,11 @@ impl Context {
     fn touch(&mut self, index: usize) {
         let (entry, command) = (&self.entries[index], self.command);
         if entry.changed_by != command {
-            self.undo.push((index, Undo::Header { header: entry.header.clone(), changed_by: entry.changed_by }));
+            let is_in_overflow = entry.is_header_in_overflow;
+            self.undo.push((
+                index,
+                Undo::Header { header: entry.header.clone(), changed_by: entry.changed_by, is_in_overflow },
+            ));
             self.change(index, |entry| entry.changed_by = command);
         }
     }
@@ -494,9 +536,10 @@ impl Context {
     fn clear(&mut self, index: usize, kind: Kind) {
         self.touch(index);
         if kind == Kind::String {
-            return self.record(index, Layer::Ordinary(kind), VALUE.to_owned(), None);
+            self.record(index, Layer::Ordinary(kind), VALUE.to_owned(), None);
+        } else {
+            self.clear_layer(index, Layer::Ordinary(kind));
         }
-        self.clear_layer(index, Layer::Ordinary(kind));
         if self.entries[index].overflow.is_some() {
             self.clear_layer(index, Layer::Overflow);
         }
@@ -519,6 +562,10 @@ impl Context {
             return Err(Error::VALUE_TOO_LARGE);
         }
         self.header_mut(index, kind);
+        if self.is_public(index, kind) {
+            self.set_public_cell(index, kind, qualifier, value)?;
+            return self.check_write_bytes();
+        }
         if value.is_some() {
             self.start_overflow_if_due(index, kind)?;
         }
@@ -541,7 +588,11 @@ impl Context {
     }
 
     fn cell(&mut self, index: usize, kind: Kind, qualifier: &str) -> Result<Option<Bytes>, Error> {
+        // Other clients may add a public cell that the overflow family has too, and theirs is the newer one.
         match self.overflow_cell(index, kind, qualifier)? {
+            Some(value) if self.is_public(index, kind) => {
+                Ok(self.entries[index].overlay(kind).get(&mut self.source, qualifier)?.or(Some(value)))
+            }
             Some(value) => Ok(Some(value)),
             None => self.entries[index].overlay(kind).get(&mut self.source, qualifier),
         }
@@ -577,6 +628,8 @@ impl Context {
                 services: Arc::default(),
                 now_ms: 1_000_000,
                 is_version_3: true,
+                is_version_4: true,
+                invariant_families: Vec::new(),
                 listings: Default::default(),
             },
             usize::MAX,

@@ -62,7 +62,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("swapping databases", "swapdb"),
     (
         "Redis's administration commands",
-        "acl save bgsave bgrewriteaof lastsave shutdown debug monitor memory \
+        "acl save bgsave bgrewriteaof lastsave shutdown debug monitor \
          module object dump restore migrate",
     ),
     ("this command", "lcs hgetdel"),

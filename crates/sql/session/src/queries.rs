@@ -274,13 +274,17 @@ fn empty_result() -> SendableRecordBatchStream {
     Box::pin(RecordBatchStreamAdapter::new(Arc::new(Schema::empty()), stream::empty()))
 }
 
-/// Returns a query's result schema, with Postgres column names.
+/// Returns a query's result schema, with Postgres column names. Its metadata has the warnings as a JSON array.
 fn columns(planned: &Planned, parsed: &Parsed) -> SchemaRef {
     let plan = planned.plan.schema().as_arrow();
     let named = Columns::of_query(&planned.plan, parsed);
     let field =
         |(field, named): (&Arc<Field>, &Arc<Field>)| Field::new(named.name(), sent_type(field.data_type()), true);
-    Arc::new(Schema::new(plan.fields().iter().zip(named.fields.iter()).map(field).collect::<Vec<_>>()))
+    let fields: Vec<_> = plan.fields().iter().zip(named.fields.iter()).map(field).collect();
+    let warnings = Some(planned.early_warnings()).filter(|warnings| !warnings.is_empty());
+    let metadata =
+        warnings.map(|warnings| ("galoo.warnings".to_owned(), serde_json::Value::from(warnings).to_string()));
+    Arc::new(Schema::new_with_metadata(fields, metadata.into_iter().collect()))
 }
 
 /// Returns the type in which a client receives a column. Some clients lack view types, and Flight expands dictionaries.

@@ -13,10 +13,10 @@ use std::{
 use rocksdb::{ReadOptions, SnapshotWithThreadMode};
 use self_cell::self_cell;
 
-use super::{Db, IteratorRows, NoRows, get_many, handle, read_options};
+use super::{Db, IteratorRows, NoRows, RocksEngine, get_many, handle, read_options};
 use crate::{
     Error, Result,
-    engine::{Direction, Family, Pin, Reader, Rows, gc::GcGuard},
+    engine::{Direction, Family, Pin, Reader, Rows, SparseRange, gc::GcGuard, reports::Reports},
 };
 
 type Snapshot<'a> = SnapshotWithThreadMode<'a, Db>;
@@ -41,8 +41,8 @@ struct Slots {
 
 impl Snapshots {
     /// Takes a snapshot that can expire.
-    pub(super) fn take(&self, db: &Arc<Db>, gc_guard: GcGuard) -> Arc<dyn Reader> {
-        let slot = SnapshotSlot::new(db, gc_guard);
+    pub(super) fn take(&self, engine: &RocksEngine) -> Arc<dyn Reader> {
+        let slot = SnapshotSlot::new(engine);
         let mut slots = self.lock();
         let id = slots.next_id;
         slots.next_id += 1;
@@ -67,13 +67,14 @@ impl Snapshots {
 }
 
 /// Takes a snapshot that never expires.
-pub(super) fn take_pinned(db: &Arc<Db>, gc_guard: GcGuard) -> Arc<dyn Reader> {
-    Arc::new(SnapshotReader { slot: SnapshotSlot::new(db, gc_guard), listed: None })
+pub(super) fn take_pinned(engine: &RocksEngine) -> Arc<dyn Reader> {
+    Arc::new(SnapshotReader { slot: SnapshotSlot::new(engine), listed: None })
 }
 
 /// A RocksDB snapshot, with the guard that delays garbage collection for it.
 struct PinnedSnapshot {
     snapshot: OwnedSnapshot,
+    sparse: Arc<Reports<SparseRange>>,
     _gc_guard: GcGuard,
 }
 
@@ -86,9 +87,10 @@ struct SnapshotSlot {
 }
 
 impl SnapshotSlot {
-    fn new(db: &Arc<Db>, gc_guard: GcGuard) -> Arc<Self> {
-        let snapshot = OwnedSnapshot::new(db.clone(), |db| db.snapshot());
-        let seen = Arc::new(PinnedSnapshot { snapshot, _gc_guard: gc_guard });
+    fn new(engine: &RocksEngine) -> Arc<Self> {
+        let gc_guard = engine.gc_times.hold();
+        let snapshot = OwnedSnapshot::new(engine.db.clone(), |db| db.snapshot());
+        let seen = Arc::new(PinnedSnapshot { snapshot, sparse: engine.sparse.clone(), _gc_guard: gc_guard });
         Arc::new(Self { taken: Instant::now(), holds: Arc::downgrade(&seen), seen: RwLock::new(Some(seen)) })
     }
 }
@@ -156,7 +158,7 @@ impl Reader for SnapshotReader {
         let rows = SnapshotRows::new(self.seen()?, |seen| {
             seen.snapshot.with_dependent(|db, snapshot| {
                 let iterator = snapshot.raw_iterator_cf_opt(&handle(db, family), read_options(&range));
-                Box::new(IteratorRows { iterator, range: range.clone(), direction, started: false }) as BoxedRows<'_>
+                Box::new(IteratorRows::new(iterator, (family, range), direction, &seen.sparse)) as BoxedRows<'_>
             })
         });
         Ok(Box::new(rows))

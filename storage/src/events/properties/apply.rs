@@ -38,17 +38,31 @@ impl ApplyBatch {
             }
             let before = stored.unwrap_or(record::Property { first_seen_ms: now_ms, ..Default::default() });
             let added = Profile::from_bits(if self.format >= PROFILES_SINCE_FORMAT { *kinds } else { *kinds & 0xff });
-            let kinds = Profile::from_bits(before.kinds).with(added).bits();
-            let last_seen_ms = before.last_seen_ms.max(now_ms / SEEN_MS * SEEN_MS);
-            let seen = record::Property { kinds, last_seen_ms, ..before };
-            if stored == Some(seen) {
-                continue;
+            let widened = |bits: u32| Profile::from_bits(bits).with(added).bits();
+            let mut seen = record::Property {
+                kinds: widened(before.kinds),
+                live_kinds: before.live_kinds.map(widened),
+                last_seen_ms: before.last_seen_ms.max(now_ms / SEEN_MS * SEEN_MS),
+                ..before
+            };
+            if self.state.recount_hlc != 0 {
+                let noted = if before.recount_hlc == self.state.recount_hlc { before.noted_kinds } else { 0 };
+                seen.noted_kinds = widened(noted);
+                seen.recount_hlc = self.state.recount_hlc;
             }
-            self.state.properties += u64::from(stored.is_none());
-            self.state.properties_revision += u64::from(stored.is_none_or(|stored| stored.kinds != seen.kinds));
-            self.put(Family::Meta, key::property(self.keyspace, name), seen.encode_to_vec());
-            self.properties.insert(name.clone(), seen);
+            if stored != Some(seen) {
+                self.store_property(name, seen);
+            }
         }
+    }
+
+    /// Writes a property's row.
+    pub(crate) fn store_property(&mut self, name: &str, property: record::Property) {
+        let kinds = |property: record::Property| (property.kinds, property.live_kinds);
+        let stored = self.properties.insert(name.to_owned(), property);
+        self.state.properties += u64::from(stored.is_none());
+        self.state.properties_revision += u64::from(stored.map(kinds) != Some(kinds(property)));
+        self.put(Family::Meta, key::property(self.keyspace, name), property.encode_to_vec());
     }
 
     /// Replaces the game's property declarations if `declared` has a newer revision.

@@ -9,6 +9,8 @@
 //!
 //! An integer is never rounded, because it may be an id. `"007"` is not a JSON number, so it is never converted.
 
+use galoo_proto::record;
+
 use super::{ColumnType, Kinds, Property, exact_float};
 
 /// The maximum digits of an integer in a decimal column. A 128-bit sum of 2^33 such integers cannot overflow.
@@ -66,7 +68,7 @@ fn implied(kinds: Kinds) -> u8 {
 
 impl Profile {
     /// Returns the profile of one value, whose JSON text is `raw`.
-    pub(super) fn of(value: &Property<'_>, raw: &str) -> Self {
+    pub(crate) fn of(value: &Property<'_>, raw: &str) -> Self {
         let Self { kinds, fits, .. } = value.kind().into();
         let digits = raw.trim_matches('"');
         if fits == FITS_ALL || !digits.starts_with(|first| matches!(first, '0'..='9' | '-')) {
@@ -94,6 +96,23 @@ impl Profile {
             fits: implied(kinds) | ((bits >> 8) as u8 & FITS_ALL),
             has_numeric_string: bits & NUMERIC_STRING != 0,
         }
+    }
+
+    /// Returns the profile of the values that a property had at its last [recount](crate::shard::recount), or has got
+    /// since.
+    pub(crate) fn live(property: &record::Property) -> Self {
+        Self::from_bits(property.live_kinds.unwrap_or(property.kinds))
+    }
+
+    /// Returns whether the column is text although some values are numbers or booleans.
+    pub fn is_mixed(self) -> bool {
+        self.column_type() == ColumnType::Text && !self.kinds.within(ColumnType::Text.kinds().with(Kinds::NESTED))
+    }
+
+    /// Given the profile of all values that were ever written, returns the one that decides the column type. Only a
+    /// mixed column follows its `live` values.
+    pub fn or_live(self, live: Self) -> Self {
+        if self.is_mixed() && !live.kinds.within(Kinds::NULL) { live } else { self }
     }
 
     /// Encodes the `kinds` field of a command or a catalog row.

@@ -55,6 +55,7 @@ impl CatalogEntry {
 /// A property's record, merged across the shards that list it.
 struct ListedProperty {
     property: record::Property,
+    live: Profile,
     /// The number of shards that list the property and whose catalog is full.
     in_full: usize,
 }
@@ -72,8 +73,9 @@ impl Catalog {
             let is_full = view.state().properties >= PROPERTIES_MAX;
             full += usize::from(is_full);
             for (name, property) in view.properties()? {
-                let ListedProperty { property: total, in_full } =
-                    all.entry(name).or_insert(ListedProperty { property, in_full: 0 });
+                let ListedProperty { property: total, live, in_full } =
+                    all.entry(name).or_insert(ListedProperty { property, live: Profile::default(), in_full: 0 });
+                *live = live.with(Profile::live(&property));
                 total.kinds = Profile::from_bits(total.kinds).with(Profile::from_bits(property.kinds)).bits();
                 total.first_seen_ms = total.first_seen_ms.min(property.first_seen_ms);
                 total.last_seen_ms = total.last_seen_ms.max(property.last_seen_ms);
@@ -99,7 +101,8 @@ impl Catalog {
         // The sort is stable, so ties stay ordered by name.
         others.sort_by_key(|(_, listed)| listed.property.first_seen_ms);
         others.truncate(usize::try_from(PROPERTIES_MAX).unwrap_or(usize::MAX).saturating_sub(entries.len()));
-        entries.extend(others.into_iter().map(|(name, ListedProperty { mut property, in_full })| {
+        entries.extend(others.into_iter().map(|(name, ListedProperty { mut property, live, in_full })| {
+            property.kinds = Profile::from_bits(property.kinds).or_live(live).bits();
             // A shard with a full catalog that does not list the property may hold values of any kind.
             if in_full < full {
                 property.kinds = Kinds::ALL.0.into();
@@ -158,26 +161,39 @@ impl View {
     pub fn count_values(
         &self,
         name: &str,
-        mut filter: EventFilter,
+        filter: EventFilter,
         is_counted: impl Fn(&Property<'_>) -> bool,
     ) -> Result<u64> {
-        filter.page_conditions.push(Condition { property: name.to_owned(), test: Test::Exists });
-        let columns: Arc<[Column]> = [Column::Members(vec![name.to_owned()])].into();
-        let filter = Arc::new(filter);
         let mut count = 0;
         for source in self.sources()?.iter() {
             let (first_ms, last_ms) = source.times();
-            if source.rows() == 0 || !filter.overlaps(first_ms, last_ms) {
-                continue;
-            }
-            for batch in self.source_batches(source, &columns, &filter)? {
-                let batch = batch?;
-                for member in batch.column(0).as_string_view().iter().flatten().flat_map(properties::members) {
-                    count += u64::from(Property::parse(member?.1).is_some_and(|value| is_counted(&value)));
-                }
+            if source.rows() > 0 && filter.overlaps(first_ms, last_ms) {
+                self.visit_values(source, name, filter.clone(), &mut |value, _| count += u64::from(is_counted(value)))?;
             }
         }
         Ok(count)
+    }
+
+    /// Passes each value of the property `name` and its JSON text to `visit`, for a source's events that pass `filter`.
+    pub(crate) fn visit_values(
+        &self,
+        source: &Source,
+        name: &str,
+        mut filter: EventFilter,
+        visit: &mut dyn FnMut(&Property<'_>, &str),
+    ) -> Result<()> {
+        filter.page_conditions.push(Condition { property: name.to_owned(), test: Test::Exists });
+        let columns: Arc<[Column]> = [Column::Members(vec![name.to_owned()])].into();
+        for batch in self.source_batches(source, &columns, &Arc::new(filter))? {
+            let batch = batch?;
+            for member in batch.column(0).as_string_view().iter().flatten().flat_map(properties::members) {
+                let (_, json) = member?;
+                if let Some(value) = Property::parse(json) {
+                    visit(&value, json);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Adds each property's value counts over all stored events to `counts`. Hidden and expired events count until

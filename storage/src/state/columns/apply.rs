@@ -2,7 +2,6 @@
 
 use galoo_proto::{
     command::{AttributeColumns, AttributedColumn, Outcome},
-    entity,
     limits::ID_PREFIXES_MAX,
     topic::INTERNAL_FAMILY_PREFIX,
     value::PlayerWrite,
@@ -20,7 +19,7 @@ use crate::{
 impl ApplyBatch {
     /// Adds the cells of a write to the catalog. `kinds` has the kind of each mutation's final value, if there is one.
     pub(crate) fn learn_columns(&mut self, write: &PlayerWrite, kinds: &[Option<Kinds>]) -> Result<()> {
-        let mut group = entity::prefix_of(&write.player_id).map_or(IdGroup::PLAIN, IdGroup::of_prefix);
+        let mut group = IdGroup::of_id(&write.player_id);
         for (mutation, kinds) in write.mutations.iter().zip(kinds) {
             let Some(kinds) = *kinds else { continue };
             let family = mutation.family.as_str();
@@ -41,7 +40,7 @@ impl ApplyBatch {
                 key = key::group_column(self.keyspace, group, family, qualifier);
                 stored = self.stored_column(&key)?;
             }
-            self.store_column(key, stored, CellColumn { kinds, first_written: self.hlc });
+            self.store_column(key, stored, CellColumn::new(kinds, self.hlc));
         }
         Ok(())
     }
@@ -56,12 +55,15 @@ impl ApplyBatch {
         Ok(())
     }
 
-    fn stored_column(&self, key: &[u8]) -> Result<Option<CellColumn>> {
+    pub(crate) fn stored_column(&self, key: &[u8]) -> Result<Option<CellColumn>> {
         self.get(Family::Meta, key)?.map(|row| CellColumn::decode(&row)).transpose()
     }
 
     fn store_column(&mut self, key: Vec<u8>, stored: Option<CellColumn>, added: CellColumn) {
-        let column = stored.map_or(added, |stored| stored.with(added));
+        let mut column = stored.map_or(added, |stored| stored.with(added));
+        if self.state.recount_hlc != 0 {
+            column = column.noting(self.state.recount_hlc, added.kinds);
+        }
         if stored != Some(column) {
             self.set(Family::Meta, key, column.encode());
         }
@@ -83,7 +85,7 @@ impl ApplyBatch {
         Ok(is_admitted)
     }
 
-    /// Returns whether any row of this shard, or of a shard that it was split from, has ever had a cell.
+    /// Returns whether any row of this shard, or of a shard that it was split from, may have a cell.
     pub(crate) fn has_column(&self, family: &str, qualifier: &str) -> Result<bool> {
         let of_group = |group: IdGroup| key::group_column(self.keyspace, group, family, qualifier);
         let mut keys = vec![key::qualifier(self.keyspace, family, qualifier), of_group(IdGroup::PLAIN)];
@@ -106,7 +108,7 @@ impl ApplyBatch {
             let key = key::group_column(self.keyspace, group, &family, &qualifier);
             let stored = self.stored_column(&key)?;
             let kinds = u8::try_from(kinds).map_or(Kinds::ALL, Kinds);
-            self.store_column(key, stored, CellColumn { kinds, first_written });
+            self.store_column(key, stored, CellColumn::new(kinds, first_written));
         }
 
         // The limit of groups does not apply, because a kind's table depends on this row.

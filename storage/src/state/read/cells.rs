@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use galoo_proto::{Hlc, Keyspace, Token, value::Cell};
+use galoo_proto::{Hlc, Keyspace, value::Cell};
 use prost::Message;
 
-use super::sparse::SPARSE_ROWS_MIN;
+use super::sparse::Skipped;
 use crate::{
     Error, Result,
-    cell::{CurrentCell, Header, NEVER, PastVersion, Version, is_readable},
+    cell::{CurrentCell, Header, NEVER, PastVersion, Version},
     engine::{Direction, Family, Reader},
     key::{self, CellKey, Selection},
     view::{RowFilter, View},
@@ -165,23 +165,21 @@ impl View {
     /// Returns a number that differs between two views of this shard if the players' selected cells changed in between,
     /// even if a later change restored them.
     pub fn change_token(&self, players: &[&str], selection: &Selection<'_>) -> Result<u64> {
-        // A deleted cell keeps the time of its deletion until an erasure or garbage collection removes the row. The
-        // versions are summed, because a transaction's version can be below that of another player's earlier change.
+        // The versions are summed, because a transaction's version can be below that of another player's earlier
+        // change.
         let mut token = self.state.erased_hlc.max(self.state.gc_hlc);
+        let mut cells = vec![None; players.len()];
         if let Selection::Cell(family, qualifier) = selection {
             let key = |player: &&str| key::cell(self.keyspace, player, family, qualifier);
-            let keys: Vec<_> = players.iter().map(key).collect();
-            for row in self.reader.get_many(Family::Cells, &keys)?.iter().flatten() {
-                token = token.wrapping_add(CurrentCell::decode(row)?.version.0);
-            }
-            return Ok(token);
+            cells = self.reader.get_many(Family::Cells, &players.iter().map(key).collect::<Vec<_>>())?;
         }
-        for player in players {
-            let range = key::cells(self.keyspace, player, selection);
-            let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
-            while let Some((_, row)) = rows.next()? {
-                token = token.wrapping_add(CurrentCell::decode(row)?.version.0);
-            }
+        for (player, cell) in players.iter().zip(cells) {
+            // Only the header has the time of a deletion, until an erasure or garbage collection removes it.
+            let version = match cell {
+                Some(row) => CurrentCell::decode(&row)?.version,
+                None => self.row_header(player)?.version,
+            };
+            token = token.wrapping_add(version.0);
         }
         Ok(token)
     }
@@ -203,10 +201,14 @@ impl View {
         let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
         let mut live = 0;
         let mut expired_last = Hlc(0);
+        let mut skipped = Skipped::new(self, player);
         while let Some((_, row)) = rows.next()? {
             match CurrentCell::expiry_of(row)? {
                 expires if expires > self.now => live += 1,
-                expires => expired_last = expired_last.max(expires),
+                expires => {
+                    expired_last = expired_last.max(expires);
+                    skipped.count(row);
+                }
             }
         }
         // Before format 12, an expiry does not change the version.
@@ -227,7 +229,7 @@ impl View {
         if let Some((family, qualifier)) = page.after {
             let last = key::cell(self.keyspace, player, family, qualifier);
             match page.direction {
-                Direction::Forward => start = start.max([last.as_slice(), &[0]].concat()),
+                Direction::Forward => start = start.max(key::prefix_end(&last)),
                 Direction::Backward => end = end.min(last),
             }
         }
@@ -236,15 +238,15 @@ impl View {
             return Ok((cells, false));
         }
 
-        let mut rows = self.reader.rows(Family::Cells, &start..&end, page.direction)?;
+        let mut rows = self.cells_since(when.time, &start..&end, page.direction)?;
         let mut count = 0;
         let mut bytes = 0;
-        let mut dead = 0;
+        let mut skipped = Skipped::new(self, player);
         let mut has_more = false;
         while let Some((key, row)) = rows.next()? {
             let found = self.values(key, row, when)?;
             if found.is_empty() {
-                dead += usize::from(!is_readable(Family::Cells, row, Hlc(self.state.gc_hlc)));
+                skipped.count(row);
                 continue;
             }
             let CellKey::Cell { family, qualifier, .. } = key::parse_cell(key)? else { continue };
@@ -257,9 +259,6 @@ impl View {
             }
             count += 1;
             cells.extend(versions);
-        }
-        if dead >= SPARSE_ROWS_MIN {
-            self.sparse.add(key::players(self.keyspace, Token::of(player)));
         }
         Ok((cells, has_more))
     }
@@ -282,6 +281,7 @@ impl View {
         row: Option<Vec<u8>>,
         when: VersionSelector,
     ) -> Result<Vec<Cell>> {
+        let row = self.cell_since(when.time, key, row)?;
         let found = row.map_or(Ok(Vec::new()), |row| self.values(key, &row, when))?;
         Ok(found.into_iter().map(|value| cell(family.to_owned(), qualifier.to_owned(), value)).collect())
     }
@@ -295,20 +295,17 @@ impl View {
         mut bytes_left: usize,
     ) -> Result<Vec<Cell>> {
         let range = key::cells(self.keyspace, player, selection);
-        let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+        let mut rows = self.cells_since(when.time, &range.start..&range.end, Direction::Forward)?;
         let mut cells = Vec::new();
-        let mut dead = 0;
+        let mut skipped = Skipped::new(self, player);
         while let Some((key, row)) = rows.next()? {
             bytes_left = bytes_left.checked_sub(row.len() + ROW_COST_BYTES).ok_or(Error::Cancelled)?;
             let found = self.values(key, row, when)?;
             if found.is_empty() {
-                dead += usize::from(!is_readable(Family::Cells, row, Hlc(self.state.gc_hlc)));
+                skipped.count(row);
             } else if let CellKey::Cell { family, qualifier, .. } = key::parse_cell(key)? {
                 cells.extend(found.into_iter().map(|value| cell(family.clone(), qualifier.clone(), value)));
             }
-        }
-        if dead >= SPARSE_ROWS_MIN {
-            self.sparse.add(key::players(self.keyspace, Token::of(player)));
         }
         Ok(cells)
     }
@@ -391,7 +388,7 @@ impl StateScan {
         {
             is_within_row = false;
             let mut skipped = 0;
-            let mut rows = self.view.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+            let mut rows = self.view.cells_since(self.when.time, &range.start..&range.end, Direction::Forward)?;
             while let Some((key, value)) = rows.next()? {
                 match key::parse_cell(key)? {
                     CellKey::Row { player } => {

@@ -147,7 +147,7 @@ impl View {
         };
         // A cell's row is collected only once the cell has no change after the garbage collection time.
         let range = key::cells(self.keyspace, player, &query.selection);
-        let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+        let mut rows = self.cells_since(Hlc(from.0 - 1), &range.start..&range.end, Direction::Forward)?;
         while let Some((cell, row)) = rows.next()? {
             self.add_changes(cell, CurrentCell::decode(row)?, &mut page)?;
         }
@@ -208,7 +208,7 @@ impl View {
     /// Returns the time of a player's oldest stored version, or [`NEVER`] if there is none.
     fn oldest_version(&self, player: &str) -> Result<Hlc> {
         let range = key::cells(self.keyspace, player, &Selection::Row);
-        let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+        let mut rows = self.cells_since(Hlc(0), &range.start..&range.end, Direction::Forward)?;
         let mut oldest = NEVER;
         while let Some((cell, row)) = rows.next()? {
             let current = CurrentCell::decode(row)?;

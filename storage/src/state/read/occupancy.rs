@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use galoo_proto::limits::{ROW_BYTES_MAX, ROW_CELLS_MAX};
-
 use crate::{
     Result,
     cell::CurrentCell,
@@ -18,11 +16,10 @@ const DELETED_CELLS_MAX: usize = 32;
 const OTHER_CELLS_MAX: usize = 256;
 
 impl View {
-    /// Returns whether a row has reached half of its limit of cells or of bytes. Expired cells may still count.
-    pub fn is_half_full(&self, player: &str) -> Result<bool> {
+    /// Returns the number of a row's cells and their size, as its limits count them. Expired cells may still count.
+    pub fn occupancy(&self, player: &str) -> Result<(u64, u64)> {
         let header = self.row_header(player)?;
-        let is_half_full = u64::from(header.cells) >= ROW_CELLS_MAX / 2 || header.bytes >= ROW_BYTES_MAX / 2;
-        Ok(is_half_full && header.expires_last > self.now)
+        Ok(if header.expires_last > self.now { (header.cells.into(), header.bytes) } else { (0, 0) })
     }
 
     /// Returns whether a player has a cell in an [overflow family](galoo_proto::overflow).
@@ -35,8 +32,8 @@ impl View {
 
     /// Returns the number of live cells of an ordinary family, or `count_max` if that is less.
     ///
-    /// A deleted cell stays stored until its history expires. The cost does not depend on the number of those if the
-    /// rest of the row is small and no cell has expired since the last write.
+    /// Before format 13, a deleted cell stays stored until its history expires. The cost does not depend on the number
+    /// of those if the rest of the row is small and no cell has expired since the last write.
     pub fn count_family(&self, player: &str, family: &str, count_max: u64) -> Result<u64> {
         let range = key::cells(self.keyspace, player, &Selection::Family(family));
         let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;

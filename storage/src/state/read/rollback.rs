@@ -13,7 +13,7 @@ use super::history::{cell_names, expiry_ms};
 use crate::{
     Error, Result,
     cell::CurrentCell,
-    engine::{Direction, Family},
+    engine::Direction,
     key::{self, Selection},
     view::View,
 };
@@ -60,7 +60,7 @@ impl View {
             return Err(Error::HistoryExpired { as_of: to, oldest });
         }
         let range = key::cells(self.keyspace, player, selection);
-        let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+        let mut rows = self.cells_since(to, &range.start..&range.end, Direction::Forward)?;
         let mut changes = Vec::new();
         while let Some((cell, row)) = rows.next()? {
             let CurrentCell { version, values } = CurrentCell::decode(row)?;

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use galoo_proto::{Hlc, Token, value::Cell};
+use galoo_proto::{Hlc, Token, overflow, value::Cell};
 
-use super::cells::cell;
+use super::{cells::cell, sparse::Skipped};
 use crate::{
     Result,
     cell::{CurrentCell, Header},
@@ -68,13 +68,20 @@ impl View {
         count_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<Cell>> {
-        self.live_cells_in(&key::cells(self.keyspace, player, selection), count_max, bytes_max)
+        self.live_cells_in(player, &key::cells(self.keyspace, player, selection), count_max, bytes_max)
     }
 
-    fn live_cells_in(&self, range: &Range<Vec<u8>>, count_max: usize, bytes_max: usize) -> Result<Vec<Cell>> {
+    fn live_cells_in(
+        &self,
+        player: &str,
+        range: &Range<Vec<u8>>,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Cell>> {
         let mut rows = self.reader.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
         let mut cells = Vec::new();
         let mut bytes = 0;
+        let mut skipped = Skipped::new(self, player);
         while cells.len() < count_max
             && bytes <= bytes_max
             && let Some((key, row)) = rows.next()?
@@ -84,6 +91,8 @@ impl View {
             {
                 bytes += key.len() + row.len();
                 cells.push(cell);
+            } else {
+                skipped.count(row);
             }
         }
         Ok(cells)
@@ -116,18 +125,20 @@ impl View {
         Ok((cells, None))
     }
 
-    /// Returns a player's next cells in [overflow families](galoo_proto::overflow), from the first one or after the
+    /// Returns a player's next cells in [overflow families](overflow), from the first one or after the
     /// cell `after`. Stops after the cell that takes their stored size above `bytes_max`. Only the last page is empty.
     pub fn overflow_page(&self, player: &str, after: Option<&Cell>, bytes_max: usize) -> Result<Vec<Cell>> {
         let mut range = key::overflow_cells(self.keyspace, player);
         if let Some(after) = after {
             range.start = key::cells(self.keyspace, player, &Selection::Cell(&after.family, &after.qualifier)).end;
         }
-        self.live_cells_in(&range, usize::MAX, bytes_max)
+        self.live_cells_in(player, &range, usize::MAX, bytes_max)
     }
 
-    /// Returns the live cells of one family in about `players_max` rows, starting at the token `from`.
+    /// Returns the live cells of one family in about `players_max` rows, starting at the token `from`. Those of
+    /// its [overflow family](overflow) follow each row's other ones.
     pub fn family_page(&self, wanted: &str, from: Token, players_max: usize) -> Result<FamilyPage> {
+        let wanted_overflow = overflow::family_of(wanted);
         let mut range = key::players_from(self.keyspace, from);
         let (mut page, mut players, mut current) = (FamilyPage::default(), 0, None::<(Token, String)>);
         'seek: loop {
@@ -149,21 +160,17 @@ impl View {
                     (current, players, skipped) = (Some((token, player.clone())), players + 1, 0);
                 }
                 let Some((family, qualifier)) = names else { continue };
-                if family == wanted {
+                let is_overflow = overflow::is_family(&family);
+                if family == wanted || (is_overflow && family == wanted_overflow) {
                     page.cells.extend(self.live_cell(family, qualifier, row)?.map(|cell| (player, cell)));
                     continue;
                 }
-                if galoo_proto::overflow::is_family(&family) {
-                    range.start = key::player(self.keyspace, &player).end;
-                    continue 'seek;
-                }
                 skipped += 1;
-                if skipped > SKIPPED_MAX {
-                    range.start = if family.as_str() < wanted {
-                        key::cells(self.keyspace, &player, &Selection::Family(wanted)).start
-                    } else {
-                        key::player(self.keyspace, &player).end
-                    };
+                if is_overflow || skipped > SKIPPED_MAX {
+                    let start = |family| key::cells(self.keyspace, &player, &Selection::Family(family)).start;
+                    let ahead =
+                        [start(wanted), start(&wanted_overflow)].into_iter().find(|start| start.as_slice() > key);
+                    range.start = ahead.unwrap_or_else(|| key::player(self.keyspace, &player).end);
                     continue 'seek;
                 }
             }

@@ -25,6 +25,9 @@ const RANGE_MEMBERS_MAX: u64 = (REPLY_BYTES_MAX / 32) as u64;
 /// has had within the history period.
 const SINGLE_REMOVALS_MAX: u64 = 128;
 
+/// A set is cleared and its remaining members are added again if this many times their number are removed.
+const REWRITE_FACTOR: u64 = 4;
+
 /// The order in which ranks are counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
@@ -104,12 +107,17 @@ impl<'a> SortedSet<'a> {
         Ok(entries)
     }
 
-    /// Like [`Self::remove_range`], without the members. Removing all of a large set does not read it.
+    /// Like [`Self::remove_range`], without the members. If few remain, only those are read and written.
     pub fn discard_range(&mut self, ranks: Range<u64>) -> Result<(), Error> {
         let count = ranks.end.saturating_sub(ranks.start);
-        if count > SINGLE_REMOVALS_MAX && count == self.len()? {
+        let len = self.len()?;
+        let left = len - count;
+        if count > SINGLE_REMOVALS_MAX && (left == 0 || left * REWRITE_FACTOR <= count) {
+            self.tree.collection.check_change_count(left)?;
+            let mut entries = self.range(0..ranks.start)?;
+            entries.extend(self.range(ranks.end..len)?);
             self.tree.clear();
-            return Ok(());
+            return entries.iter().try_for_each(|entry| self.put(&entry.member, entry.score));
         }
         self.tree.collection.check_change_count(count)?;
         self.range(ranks)?.iter().try_for_each(|entry| self.remove(&entry.member).map(drop))

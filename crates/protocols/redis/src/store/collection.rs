@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{Context, Kind, layout, overlay::next_qualifier};
+use super::{Context, Kind, entry::Layer, layout, overlay::next_qualifier};
 use crate::reply::Error;
 
 /// The number of header numbers of a collection.
@@ -33,10 +33,27 @@ pub(crate) struct Collection<'a> {
 impl Collection<'_> {
     /// Returns the number of elements, which the store maintains. For a hash, this may read all elements.
     pub fn len(&mut self) -> Result<u64, Error> {
-        if !self.is_public() {
-            return Ok(self.context.header(self.key).map_or(0, |header| header.len));
+        let counted = self.context.header(self.key).map_or(0, |header| header.len);
+        Ok(counted + if self.is_public() { self.ordinary_cells(usize::MAX)?.len() as u64 } else { 0 })
+    }
+
+    /// Estimates the size of all elements from the first `samples` of each family.
+    pub(super) fn estimate_bytes(&mut self, samples: usize) -> Result<u64, Error> {
+        let mut cells = self.ordinary_cells(samples)?;
+        if self.has_overflow() {
+            let context = &mut *self.context;
+            let overflow = context.entries[self.key].layer(Layer::Overflow);
+            cells.extend(overflow.scan(&mut context.source, layout::element_range(false), samples)?);
         }
-        Ok(self.context.cells(self.key, self.kind, ("", ""), usize::MAX)?.len() as u64)
+        let bytes: usize = cells.iter().map(|(qualifier, value)| qualifier.len() + value.len()).sum();
+        Ok(self.len()? * bytes as u64 / cells.len().max(1) as u64)
+    }
+
+    /// Returns the cells of the first `count` elements outside the overflow family.
+    fn ordinary_cells(&mut self, count: usize) -> Result<Vec<(String, Bytes)>, Error> {
+        let range = layout::element_range(self.is_public());
+        let context = &mut *self.context;
+        context.entries[self.key].overlay(self.kind).scan(&mut context.source, range, count)
     }
 
     /// Returns whether there is no element, which means that the key does not exist. This is always cheap.
@@ -85,8 +102,10 @@ impl Collection<'_> {
     pub fn remove(&mut self, name: &[u8]) -> Result<Option<Bytes>, Error> {
         let Some(value) = self.get(name)? else { return Ok(None) };
         self.context.set_cell(self.key, self.kind, layout::element_qualifier(name, self.is_public()), None)?;
-        let header = self.context.header_mut(self.key, self.kind);
-        header.len = header.len.saturating_sub(1);
+        if !self.is_public() {
+            let header = self.context.header_mut(self.key, self.kind);
+            header.len = header.len.saturating_sub(1);
+        }
         Ok(Some(value))
     }
 
@@ -114,9 +133,7 @@ impl Collection<'_> {
 
     /// Returns all elements outside the overflow family. An element may move there, but never back.
     pub fn ordinary_elements(&mut self) -> Result<Elements, Error> {
-        let range = layout::element_range(self.is_public());
-        let context = &mut *self.context;
-        let cells = context.entries[self.key].overlay(self.kind).scan(&mut context.source, range, usize::MAX)?;
+        let cells = self.ordinary_cells(usize::MAX)?;
         self.elements(cells)
     }
 
@@ -126,7 +143,7 @@ impl Collection<'_> {
         if !self.has_overflow() {
             return Ok((Vec::new(), None));
         }
-        let (cells, next) = self.context.overflow_page(self.key, position, count)?;
+        let (cells, next) = self.context.overflow_page(self.key, self.kind, position, count)?;
         Ok((self.elements(cells)?, next))
     }
 

@@ -6,13 +6,14 @@
 use galoo_proto::{
     Hlc,
     limits::TTL_MS_MAX,
-    overflow::family_of,
+    overflow::{family_of, is_family},
     value::{Cell, Mutation, Null, mutation},
 };
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
     Kind,
+    headers::{COUNT_BYTES, OVERFLOW_HEADERS},
     layout::{self, HEADERS, Header, Location, VALUE},
     overflow::MARKER,
     overlay::{Change, Changes, Overlay, Source},
@@ -23,6 +24,9 @@ use crate::reply::Error;
 const HEADER_BYTES: usize = 320;
 /// An upper bound of the encoded size of deleting an overflow family, and of its size in the header.
 const OVERFLOW_BYTES: usize = 96;
+
+/// The most fields of a public hash that a fingerprint reads.
+const WATCHED_FIELDS_MAX: usize = 128;
 
 /// One of the families of a key.
 #[derive(Clone, Copy)]
@@ -36,6 +40,8 @@ pub(super) struct Entry {
     qualifier: String,
     /// The version of the stored header, or 0 if there is none.
     stored_version: u64,
+    /// Whether the header is [in the overflow family](super::headers), or will be if it is not stored yet.
+    pub is_header_in_overflow: bool,
     /// Whether the stored header belongs to a key that has expired or has lost its cells.
     pub is_stale: bool,
     /// `None` if the key does not exist.
@@ -54,10 +60,11 @@ impl Entry {
     /// Reads a key. The deletion of an expired key is recorded, but committed only if a command then changes the key.
     pub fn load(source: &mut Source, database: u8, key: &[u8], now_ms: u64) -> Result<Self, Error> {
         let Location { player, header: qualifier, public } = Location::of(database, key)?;
-        let cell = source.cell(&player, HEADERS, &qualifier)?;
+        let (cell, is_header_in_overflow) = source.header(&player, &qualifier)?.unzip();
         let mut entry = Self {
             qualifier,
             stored_version: cell.as_ref().map_or(0, |cell| cell.version),
+            is_header_in_overflow: is_header_in_overflow.unwrap_or(false),
             is_stale: false,
             was_stream: false,
             header: cell.as_ref().map(Header::of).transpose()?,
@@ -66,12 +73,17 @@ impl Entry {
             overflow: None,
             changed_by: 0,
         };
-        if entry.header.as_ref().is_some_and(|header| header.overflow_bytes.is_some()) {
-            // Without the marker, a rollback has restored only the part of the collection that has history.
+        if let Some(header) = entry.header.clone().filter(|header| header.overflow_bytes.is_some()) {
+            // Without the marker, a rollback has restored only the part of the key that has history.
             let is_complete = entry.layer(Layer::Overflow).get(source, MARKER)?.is_some();
-            if entry.header.take_if(|header| !is_complete || header.is_expired(now_ms)).is_some() {
-                entry.private.changes = Changes::cleared();
+            if !is_complete || header.is_expired(now_ms) {
                 entry.layer(Layer::Overflow).changes = Changes::cleared();
+                if entry.is_public(header.kind()) {
+                    entry.header = Some(header.without_overflow());
+                } else {
+                    entry.header = None;
+                    entry.private.changes = Changes::cleared();
+                }
             }
         }
         if let Some(expired) = entry.header.take_if(|header| header.is_expired(now_ms)) {
@@ -137,13 +149,25 @@ impl Entry {
     }
 
     pub fn is_empty(&mut self, source: &mut Source, kind: Kind) -> Result<bool, Error> {
+        let header = self.header.as_ref().filter(|header| header.kind() == kind);
+        let has_elements = header.is_some_and(|header| header.len > 0);
         Ok(if kind == Kind::String {
+            let has_overflow = header.is_some_and(|header| header.overflow_bytes.is_some());
             self.overlay(kind).get(source, VALUE)?.is_none()
-        } else if self.is_public(kind) {
-            self.overlay(kind).is_empty(source)?
+                && !(has_overflow && self.layer(Layer::Overflow).get(source, VALUE)?.is_some())
         } else {
-            self.header.as_ref().is_none_or(|header| header.len == 0)
+            !has_elements && (!self.is_public(kind) || self.overlay(kind).is_empty(source)?)
         })
+    }
+
+    /// Returns whether the key exists, and its header has no family yet.
+    pub fn is_header_new(&self) -> bool {
+        self.header.is_some() && self.stored_version == 0 && !self.is_header_in_overflow
+    }
+
+    /// Returns the change in the number of the row's overflow headers.
+    pub fn added_overflow_headers(&self) -> i64 {
+        i64::from(self.is_header_in_overflow) * (i64::from(self.header.is_some()) - i64::from(self.stored_version != 0))
     }
 
     /// Returns a number that differs between two snapshots if the stored key changed, unless it is absent in both.
@@ -152,8 +176,18 @@ impl Entry {
         let mut hash = Xxh3::new();
         hash.update(&[kind as u8, self.header.as_ref().is_some_and(|header| header.expires_ms.is_some()).into()]);
         hash.update(&self.stored_version.to_le_bytes());
-        if self.is_public(kind) {
-            for cell in stored_cells(source, self.overlay(kind), kind)? {
+        if !self.is_public(kind) {
+            return Ok(hash.digest());
+        }
+
+        // Other clients do not change the header. For a large hash, any write to the row stands in for theirs.
+        let public = self.overlay(kind);
+        if kind == Kind::Hash
+            && source.count(&public.player, &public.family, WATCHED_FIELDS_MAX + 1)? > WATCHED_FIELDS_MAX
+        {
+            hash.update(&source.last_write(&public.player)?.to_le_bytes());
+        } else {
+            for cell in stored_cells(source, public, kind)? {
                 hash.update(&cell.version.to_le_bytes());
             }
         }
@@ -166,7 +200,8 @@ impl Entry {
         let overflow = self.overflow.as_ref().map(|overflow| &overflow.changes);
         let overflow = overflow.filter(|changes| changes.is_cleared || !changes.cells.is_empty());
         let overflow = overflow.map_or(0, |changes| OVERFLOW_BYTES + changes.bytes);
-        if self.changed_by == 0 { 0 } else { HEADER_BYTES + self.qualifier.len() + cells + overflow }
+        let count = if self.is_header_in_overflow { OVERFLOW_HEADERS.len() + COUNT_BYTES } else { 0 };
+        if self.changed_by == 0 { 0 } else { HEADER_BYTES + self.qualifier.len() + cells + overflow + count }
     }
 
     /// Appends the mutations that store the key's changes.
@@ -175,8 +210,11 @@ impl Entry {
         let string = self.header.as_ref().filter(|header| header.kind() == Kind::String);
         let ttl_ms = string.and_then(|header| header.expires_ms).map(|at| at.saturating_sub(now_ms).max(1));
         let ttl_ms = ttl_ms.filter(|ttl_ms| *ttl_ms <= TTL_MS_MAX);
+        // An overflow cell has no TTL, so its key's header stays for the sweep.
+        let has_overflow = self.header.as_ref().is_some_and(|header| header.overflow_bytes.is_some());
         let mut push = |family: &str, qualifier, change| {
-            let ttl_ms = ttl_ms.filter(|_| matches!(change, mutation::Change::Put(_)));
+            let may_expire = !(is_family(family) || (has_overflow && family == HEADERS));
+            let ttl_ms = ttl_ms.filter(|_| may_expire && matches!(change, mutation::Change::Put(_)));
             let family = family.to_owned();
             out.push(Mutation { family, qualifier, change: Some(change), ttl_ms, ..Mutation::default() });
         };
@@ -191,7 +229,8 @@ impl Entry {
                 push(&family, qualifier, put_or_delete(change.value.as_deref().map(layout::to_value)));
             }
         }
-        push(HEADERS, self.qualifier, put_or_delete(self.header.as_ref().map(Header::to_value)));
+        let family = if self.is_header_in_overflow { OVERFLOW_HEADERS.as_str() } else { HEADERS };
+        push(family, self.qualifier, put_or_delete(self.header.as_ref().map(Header::to_value)));
     }
 }
 

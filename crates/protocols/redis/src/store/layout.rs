@@ -2,7 +2,7 @@
 //!
 //! | Item | Family | Qualifier |
 //! |---|---|---|
-//! | The [`Header`] of every key | `_galoo.redis` | the escaped key |
+//! | The [`Header`] of every key | `_galoo.redis`, or [its overflow family](super::headers) | the escaped key |
 //! | A string | the key's public family, or else its private one | `value` |
 //! | A field of a hash with a public family | that family | the escaped field |
 //! | Any other element | the key's private family | `e` and the name in an order-preserving encoding |
@@ -56,7 +56,7 @@ pub(crate) struct Header {
     /// The expiry time in Unix milliseconds.
     #[prost(uint64, optional, tag = "3")]
     pub expires_ms: Option<u64>,
-    /// The number of elements in the private family and its overflow family.
+    /// The number of elements in the private family and in the overflow family.
     #[prost(uint64, tag = "4")]
     pub len: u64,
     /// The numbers of [`Collection::number`](super::Collection::number).
@@ -86,6 +86,11 @@ impl Header {
     pub(super) fn to_value(&self) -> Value {
         let stored = Self { nonce: rand::random(), ..self.clone() };
         Value { kind: Some(value::Kind::Bytes(stored.encode_to_vec())) }
+    }
+
+    /// Returns the header of a public key whose overflow family is gone.
+    pub(super) fn without_overflow(self) -> Self {
+        Self { len: 0, overflow_bytes: None, ..self }
     }
 
     /// Returns the type of the key.

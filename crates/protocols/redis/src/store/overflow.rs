@@ -5,14 +5,19 @@
 //! Nothing is moved in bulk, so the start is cheap however large the collection is. A cell is in at most one of the two
 //! families, and reads consult both.
 //!
+//! From cluster version 4, a private string overflows likewise. A public key must stay visible to other clients for as
+//! long as it can. So its cells never move, and a new one overflows only if the row is nearly full.
+//!
 //! The overflow family has the qualifiers of the private one, with two differences:
 //!
 //! - In a hash, set or sorted set, the `e` of an element is followed by a 32-bit hash of the rest of its qualifier, as
-//!   8 hexadecimal digits. A scan's cursor is a number, so it can resume at a hash but not at a name.
+//!   8 hexadecimal digits. A scan's cursor is a number, so it can resume at a hash but not at a name. The field of a
+//!   public hash counts as the rest.
 //! - The empty cell [`MARKER`] shows that the family exists. It has no history, so a rollback can restore the header of
 //!   a deleted collection without it. Such a key does not exist.
 
 use bytes::Bytes;
+use galoo_proto::limits::{QUALIFIER_BYTES_MAX, ROW_BYTES_MAX, ROW_CELLS_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -30,6 +35,9 @@ const BYTES_MAX: u64 = 4 << 30;
 const TOO_LARGE: Error = Error::fixed("ERR the key has reached the limit of 4 GiB; remove elements or use another key");
 /// The length of `e` and a hash.
 const HASHED_PREFIX_BYTES: usize = 9;
+
+/// The share of a row's limits that public keys leave free, so that their cells can grow and other clients can write.
+const RESERVE_DIVISOR: u64 = 16;
 
 /// Qualifiers with their values.
 type Cells = Vec<(String, Bytes)>;
@@ -49,10 +57,11 @@ fn to_overflow(kind: Kind, qualifier: &str) -> String {
 }
 
 /// Inverts [`to_overflow`] for elements with a hash.
-fn without_hashes(cells: Cells) -> Result<Cells, Error> {
+fn without_hashes(cells: Cells, is_public: bool) -> Result<Cells, Error> {
     let mut found = Vec::with_capacity(cells.len());
     for (qualifier, value) in cells {
-        found.push((format!("e{}", qualifier.get(HASHED_PREFIX_BYTES..).ok_or(CORRUPT)?), value));
+        let name = qualifier.get(HASHED_PREFIX_BYTES..).ok_or(CORRUPT)?;
+        found.push((if is_public { name.to_owned() } else { format!("e{name}") }, value));
     }
     Ok(found)
 }
@@ -63,17 +72,75 @@ impl Context {
         self.header(index).is_some_and(|header| header.overflow_bytes.is_some())
     }
 
-    /// Gives a key an overflow family if it is a private collection in a row that is half full.
+    /// Returns the qualifier that a key's cell has in the overflow family.
+    fn overflow_qualifier(&self, index: usize, kind: Kind, qualifier: &str) -> String {
+        let is_field = kind == Kind::Hash && self.is_public(index, kind);
+        if is_field { to_overflow(kind, &format!("e{qualifier}")) } else { to_overflow(kind, qualifier) }
+    }
+
+    /// Gives a private key an overflow family if its row is half full.
     pub(super) fn start_overflow_if_due(&mut self, index: usize, kind: Kind) -> Result<(), Error> {
-        let may_start = self.is_version_3 && kind != Kind::String && !self.is_public(index, kind);
-        if !may_start || self.has_overflow(index) || !self.source.is_half_full(&self.entries[index].private.player)? {
-            return Ok(());
+        let may_start = if kind == Kind::String { self.is_version_4 } else { self.is_version_3 };
+        if may_start && !self.has_overflow(index) && self.source.is_half_full(&self.entries[index].private.player)? {
+            self.start_overflow(index, kind);
         }
+        Ok(())
+    }
+
+    fn start_overflow(&mut self, index: usize, kind: Kind) {
         // An earlier collection may have left cells, if another client deleted its header.
         self.clear_layer(index, Layer::Overflow);
         self.record(index, Layer::Overflow, MARKER.to_owned(), Some(Bytes::new()));
         self.header_mut(index, kind).overflow_bytes = Some(0);
+    }
+
+    /// Sets or deletes a cell of a public key.
+    pub(super) fn set_public_cell(
+        &mut self,
+        index: usize,
+        kind: Kind,
+        qualifier: String,
+        value: Option<Bytes>,
+    ) -> Result<(), Error> {
+        let was_in_overflow = self.overflow_cell(index, kind, &qualifier)?.is_some();
+        let is_in_overflow = match &value {
+            Some(value) if was_in_overflow || self.must_overflow(index, kind, &qualifier, value)? => {
+                self.entries[index].overlay(kind).get(&mut self.source, &qualifier)?.is_none()
+            }
+            _ => false,
+        };
+        if is_in_overflow && !self.has_overflow(index) {
+            self.start_overflow(index, kind);
+        }
+        if was_in_overflow || is_in_overflow {
+            self.set_overflow_cell(index, kind, qualifier.clone(), value.clone().filter(|_| is_in_overflow))?;
+            if kind == Kind::Hash {
+                let header = self.header_mut(index, kind);
+                header.len = (header.len + u64::from(is_in_overflow)).saturating_sub(was_in_overflow.into());
+            }
+        }
+        if !is_in_overflow {
+            self.public_cells += u64::from(value.is_some());
+            self.record(index, Layer::Ordinary(kind), qualifier, value);
+        }
         Ok(())
+    }
+
+    /// Returns whether a new cell of a public key would leave its row nearly full, and may go elsewhere.
+    fn must_overflow(&mut self, index: usize, kind: Kind, qualifier: &str, value: &Bytes) -> Result<bool, Error> {
+        let public = self.entries[index].overlay(kind);
+        // Invariants see only the public family.
+        if !self.is_version_4
+            || qualifier.len() + HASHED_PREFIX_BYTES > QUALIFIER_BYTES_MAX
+            || self.invariant_families.contains(&public.family)
+        {
+            return Ok(false);
+        }
+        let (cells, bytes) = self.source.occupancy(&public.player)?;
+        let added_bytes = (self.write_bytes + qualifier.len() + value.len()) as u64;
+        let is_nearly_full = |used: u64, limit: u64| used >= limit - limit / RESERVE_DIVISOR;
+        Ok(is_nearly_full(cells + self.public_cells, ROW_CELLS_MAX)
+            || is_nearly_full(bytes + added_bytes, ROW_BYTES_MAX))
     }
 
     /// Returns a cell from the overflow family, if the key has one.
@@ -81,7 +148,8 @@ impl Context {
         if !self.has_overflow(index) {
             return Ok(None);
         }
-        self.entries[index].layer(Layer::Overflow).get(&mut self.source, &to_overflow(kind, qualifier))
+        let qualifier = self.overflow_qualifier(index, kind, qualifier);
+        self.entries[index].layer(Layer::Overflow).get(&mut self.source, &qualifier)
     }
 
     /// Sets or deletes a cell of a key that has an overflow family.
@@ -92,9 +160,10 @@ impl Context {
         qualifier: String,
         value: Option<Bytes>,
     ) -> Result<(), Error> {
-        let stored_qualifier = to_overflow(kind, &qualifier);
+        let stored_qualifier = self.overflow_qualifier(index, kind, &qualifier);
         let old = self.entries[index].layer(Layer::Overflow).get(&mut self.source, &stored_qualifier)?;
-        let unmoved = if old.is_none() { self.entries[index].private.get(&mut self.source, &qualifier)? } else { None };
+        let unmoved =
+            if old.is_none() { self.entries[index].overlay(kind).get(&mut self.source, &qualifier)? } else { None };
 
         let size = |cell: Option<&Bytes>| cell.map_or(0, |cell| (qualifier.len() + cell.len()) as u64);
         let header = self.header_mut(index, kind);
@@ -131,14 +200,17 @@ impl Context {
         count: usize,
         mut cells: Cells,
     ) -> Result<Cells, Error> {
+        let is_public = self.is_public(index, kind);
         let overflow = self.entries[index].layer(Layer::Overflow);
-        if is_hashed(kind, range.0) {
-            let all = without_hashes(overflow.scan(&mut self.source, layout::element_range(false), usize::MAX)?)?;
-            cells.extend(all.into_iter().filter(|(qualifier, _)| (range.0..range.1).contains(&qualifier.as_str())));
+        if is_public || is_hashed(kind, range.0) {
+            let all = overflow.scan(&mut self.source, layout::element_range(false), usize::MAX)?;
+            let is_in_range = |qualifier: &str| range.0 <= qualifier && (range.1.is_empty() || qualifier < range.1);
+            cells.extend(without_hashes(all, is_public)?.into_iter().filter(|(qualifier, _)| is_in_range(qualifier)));
         } else {
             cells.extend(overflow.scan(&mut self.source, range, count)?);
         }
         cells.sort_by(|(left, _), (right, _)| left.cmp(right));
+        cells.dedup_by(|(later, _), (earlier, _)| later == earlier);
         cells.truncate(count);
         Ok(cells)
     }
@@ -147,14 +219,16 @@ impl Context {
     pub(super) fn overflow_page(
         &mut self,
         index: usize,
+        kind: Kind,
         from: u32,
         count: usize,
     ) -> Result<(Cells, Option<u32>), Error> {
+        let is_public = self.is_public(index, kind);
         let overflow = self.entries[index].layer(Layer::Overflow);
         let start = format!("e{from:08x}");
         let mut cells = overflow.scan(&mut self.source, (&start, layout::element_range(false).1), count)?;
         let Some((last, _)) = cells.last().filter(|_| cells.len() == count) else {
-            return Ok((without_hashes(cells)?, None));
+            return Ok((without_hashes(cells, is_public)?, None));
         };
 
         // The next page starts at another hash, so this one needs all elements with the last.
@@ -163,7 +237,7 @@ impl Context {
         let after_last = next_qualifier(last);
         let after_hash = format!("e{hash:08x}\x7f");
         cells.extend(overflow.scan(&mut self.source, (&after_last, &after_hash), usize::MAX)?);
-        Ok((without_hashes(cells)?, hash.checked_add(1)))
+        Ok((without_hashes(cells, is_public)?, hash.checked_add(1)))
     }
 }
 
@@ -177,9 +251,9 @@ mod tests {
     use super::*;
     use crate::reply::Reply;
 
-    /// Makes the collections with the tag `t` overflow at their next write.
+    /// Makes the keys with the tag `t` overflow at their next write.
     fn fill_row(context: &mut Context) {
-        context.source.half_full_rows.insert("t".to_owned(), true);
+        context.source.occupancies.insert("t".to_owned(), (ROW_CELLS_MAX, 0));
     }
 
     fn bulks(reply: Reply) -> Vec<Bytes> {
@@ -202,13 +276,36 @@ mod tests {
         context.check("RPUSH {t} a => :1");
         let mutations = context.into_mutations().remove("t").unwrap();
         let overflowing = mutations.iter().filter(|mutation| overflow::is_valid(mutation));
-        assert_eq!(overflowing.map(|mutation| mutation.qualifier.as_str()).collect::<Vec<_>>(), ["", "e000000", "m"]);
+        let qualifiers: Vec<_> = overflowing.map(|mutation| mutation.qualifier.as_str()).collect();
+        assert_eq!(qualifiers, ["", "", "e000000", "m", "{t}"]);
+        assert_eq!((&*mutations[1].family, &*mutations[1].qualifier), ("_galoo.redis.large", "keys"));
+    }
+
+    #[test]
+    fn strings_public_keys_and_headers_stay_in_the_row_before_cluster_version_4() {
+        let mut context = Context::empty();
+        context.is_version_4 = false;
+        fill_row(&mut context);
+        context.check("SET {t} 1 => +OK\nSET {t}:s 1 => +OK\nHSET {t}:h f 1 => :1");
+        assert!(!context.into_mutations()["t"].iter().any(|mutation| overflow::is_family(&mutation.family)));
+    }
+
+    #[test]
+    fn a_family_with_an_invariant_never_overflows() {
+        let mut context = Context::empty();
+        context.invariant_families = vec!["wallet".to_owned()];
+        fill_row(&mut context);
+        context.check("HSET {t}:wallet gold 1 => :1\nHSET {t}:bag gold 1 => :1");
+        let mutations = context.into_mutations().remove("t").unwrap();
+        let public = mutations.iter().map(|mutation| &*mutation.family).filter(|family| !family.starts_with('_'));
+        assert_eq!(public.collect::<Vec<_>>(), ["wallet"]);
     }
 
     #[test]
     fn nothing_overflows_before_cluster_version_3() {
         let mut context = Context::empty();
         context.is_version_3 = false;
+        context.is_version_4 = false;
         fill_row(&mut context);
         context.check("ZADD {t} 1 a => :1\nDEL {t} => :1");
         assert!(!context.into_mutations()["t"].iter().any(|mutation| overflow::is_family(&mutation.family)));
@@ -266,7 +363,18 @@ mod tests {
     }
 
     /// Commands in which `#` and `%` stand for numbers.
-    const COMMANDS: [&str; 22] = [
+    const COMMANDS: [&str; 33] = [
+        "HSET {t}:p # %",
+        "HSET {t}:p e# % f# %",
+        "HINCRBY {t}:p # %",
+        "HDEL {t}:p # e#",
+        "SET {t}:p #",
+        "APPEND {t}:p #",
+        "PEXPIRE {t}:p #",
+        "DEL {t}:p",
+        "COPY {t}:p {t}h REPLACE",
+        "RENAME {t}h {t}:p",
+        "INCR {t}h",
         "ZADD {t}z # m% % m#",
         "ZADD {t}z # n% % n#",
         "ZADD {t}z inf m#",
@@ -290,8 +398,18 @@ mod tests {
         "COPY {t}l {t}s REPLACE",
         "SET {t}h #",
     ];
-    const READS: [&str; 5] =
-        ["ZRANGE {t}z 0 -1 WITHSCORES", "SMEMBERS {t}s", "HGETALL {t}h", "LRANGE {t}l 0 -1", "ZCARD {t}z"];
+    const READS: [&str; 10] = [
+        "ZRANGE {t}z 0 -1 WITHSCORES",
+        "SMEMBERS {t}s",
+        "HGETALL {t}h",
+        "LRANGE {t}l 0 -1",
+        "ZCARD {t}z",
+        "GET {t}h",
+        "GET {t}:p",
+        "HGETALL {t}:p",
+        "HLEN {t}:p",
+        "PTTL {t}:p",
+    ];
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]

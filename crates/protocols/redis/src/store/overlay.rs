@@ -7,7 +7,11 @@ use std::{
 
 use bytes::Bytes;
 use galoo_node::service::RowSnapshot;
-use galoo_proto::{overflow, value::Cell};
+use galoo_proto::{
+    limits::{ROW_BYTES_MAX, ROW_CELLS_MAX},
+    overflow,
+    value::Cell,
+};
 
 use super::layout;
 use crate::{
@@ -39,8 +43,10 @@ pub(super) struct Source {
     pub players: BTreeSet<String>,
     /// The size that the rows after the first [`GROUP_PLAYERS_MAX`] add to a commit.
     pub players_bytes: usize,
-    /// The results of [`Self::is_half_full`] so far.
-    pub half_full_rows: HashMap<String, bool>,
+    /// The results of [`Self::occupancy`] so far.
+    pub occupancies: HashMap<String, (u64, u64)>,
+    /// The stored numbers of [overflow headers](super::headers) that have been read.
+    pub overflow_keys: HashMap<String, i64>,
 }
 
 impl Source {
@@ -51,7 +57,8 @@ impl Source {
             is_exhausted: false,
             players: BTreeSet::new(),
             players_bytes: 0,
-            half_full_rows: HashMap::new(),
+            occupancies: HashMap::new(),
+            overflow_keys: HashMap::new(),
         }
     }
 
@@ -82,18 +89,29 @@ impl Source {
         Ok(cell)
     }
 
+    /// Returns the number of a stored row's cells and their size.
+    pub fn occupancy(&mut self, player: &str) -> Result<(u64, u64), Error> {
+        if let Some(occupancy) = self.occupancies.get(player) {
+            return Ok(*occupancy);
+        }
+        let occupancy = self.open_row(player)?.map_or(Ok((0, 0)), |rows| rows.occupancy(player))?;
+        self.occupancies.insert(player.to_owned(), occupancy);
+        Ok(occupancy)
+    }
+
     /// Returns whether a stored row has reached half of one of its limits.
     pub fn is_half_full(&mut self, player: &str) -> Result<bool, Error> {
-        if let Some(is_half_full) = self.half_full_rows.get(player) {
-            return Ok(*is_half_full);
-        }
-        let is_half_full = self.open_row(player)?.map_or(Ok(false), |rows| rows.is_half_full(player))?;
-        self.half_full_rows.insert(player.to_owned(), is_half_full);
-        Ok(is_half_full)
+        let (cells, bytes) = self.occupancy(player)?;
+        Ok(cells >= ROW_CELLS_MAX / 2 || bytes >= ROW_BYTES_MAX / 2)
+    }
+
+    /// Returns the version of a stored row's last write.
+    pub fn last_write(&mut self, player: &str) -> Result<u64, Error> {
+        Ok(self.open_row(player)?.map_or(Ok(0), |rows| rows.last_write(player))?)
     }
 
     /// Returns the number of stored cells in a family, or `count_max` if that is less.
-    fn count(&mut self, player: &str, family: &str, count_max: usize) -> Result<usize, Error> {
+    pub fn count(&mut self, player: &str, family: &str, count_max: usize) -> Result<usize, Error> {
         let count = self.open_row(player)?.map_or(Ok(0), |rows| rows.count_family(player, family, count_max as u64))?;
         self.spend(count as usize * CELL_OVERHEAD_BYTES)?;
         Ok(count as usize)

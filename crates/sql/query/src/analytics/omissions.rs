@@ -141,6 +141,12 @@ impl Omissions {
         self.missing.iter().map(|property| missing_warning(property)).collect()
     }
 
+    /// Returns the warnings that are known before the plan runs. They lack the numbers of mistyped values.
+    pub fn early_warnings(&self) -> Vec<String> {
+        let misfits = self.misfits.iter().map(|reading| reading.warning(None));
+        self.missing_warnings().into_iter().chain(self.columns.iter().cloned()).chain(misfits).collect()
+    }
+
     /// Returns all warnings. The plan must have been executed to its end.
     pub async fn into_warnings(self) -> Vec<String> {
         let mut warnings = self.missing_warnings();
@@ -155,20 +161,24 @@ impl Omissions {
         for reading in &self.misfits {
             let count = timeout_at(deadline, self.counts.count(reading)).await.ok().flatten();
             if count != Some(0) {
-                let Reading { reader, misfit: Misfit { property, column_type, .. }, .. } = reading;
-                let values = mistyped(count);
-                let sql_name = column_type.sql_name();
-                let mut warning =
-                    format!("{reader} reads {values} of property {property:?} as null: expected {sql_name}");
-                if reader == QUERY {
-                    let declare =
-                        format!("galoo property declare --game GAME {property} {}", column_type.declared_name());
-                    warning += &format!("; correct the events, or run `{declare}` to accept that");
-                }
-                warnings.push(warning);
+                warnings.push(reading.warning(count));
             }
         }
         warnings
+    }
+}
+
+impl Reading {
+    fn warning(&self, count: Option<u64>) -> String {
+        let Self { reader, misfit: Misfit { property, column_type, .. }, .. } = self;
+        let values = mistyped(count);
+        let sql_name = column_type.sql_name();
+        let mut warning = format!("{reader} reads {values} of property {property:?} as null: expected {sql_name}");
+        if reader == QUERY {
+            let declare = format!("galoo property declare --game GAME {property} {}", column_type.declared_name());
+            warning += &format!("; correct the events, or run `{declare}` to accept that");
+        }
+        warning
     }
 }
 

@@ -21,6 +21,13 @@ impl Planned {
             .collect()
     }
 
+    /// Returns all warnings for a client that cannot receive any after the rows.
+    pub(crate) fn early_warnings(&self) -> Vec<String> {
+        let mut warnings = type_warnings::of_plan(&self.plan);
+        warnings.extend(Omissions::of(&self.session, &self.plan).iter().flat_map(Omissions::early_warnings));
+        warnings
+    }
+
     /// Adds the warnings to those of the statement's writes.
     pub(crate) fn queue_warnings(&self) {
         self.writes.warn(type_warnings::of_plan(&self.plan));

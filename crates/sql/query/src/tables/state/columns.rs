@@ -42,8 +42,14 @@ pub(super) struct CellColumns {
     pub(super) omitted_families: Vec<String>,
 }
 
-/// Returns the columns that the rows with `ids` have in a statement.
-pub(super) fn read(views: &[View], ids: &Ids, used: &UsedColumns) -> galoo_storage::Result<CellColumns> {
+/// Returns the columns that the rows with `ids` have in a statement. If it `reads_past`, their types also hold the
+/// values that have been repaired.
+pub(super) fn read(
+    views: &[View],
+    ids: &Ids,
+    used: &UsedColumns,
+    reads_past: bool,
+) -> galoo_storage::Result<CellColumns> {
     let (qualifiers_max, cells_max) = match used.has_unnamed {
         true => (LISTED_CELLS_MAX, LISTED_CELLS_MAX),
         false => (HINTED_QUALIFIERS_MAX, HINTED_CELLS_MAX),
@@ -62,8 +68,8 @@ pub(super) fn read(views: &[View], ids: &Ids, used: &UsedColumns) -> galoo_stora
         }
     }
 
-    // A wide family may own a name in the statement, or the name that a listed column would otherwise get.
-    if !catalog.wide().is_empty() {
+    // A wide family or a removed column may own a name in the statement, or one that a listed column would get.
+    if catalog.has_unlisted() {
         let listed = cells.keys().filter(|(family, _)| used.has_unnamed && !omitted.contains(family));
         let listed: Vec<String> = listed.map(|(family, qualifier)| qualified(family, qualifier)).collect();
         let qualifiers: BTreeSet<&str> = used.names.iter().chain(&listed).flat_map(|name| endings(name)).collect();
@@ -76,13 +82,15 @@ pub(super) fn read(views: &[View], ids: &Ids, used: &UsedColumns) -> galoo_stora
     let mut kinds = Vec::new();
     for (cell_name, cell) in &cells {
         let (family, qualifier) = cell_name;
-        let is_listed = !omitted.contains(family);
+        let is_listed = !omitted.contains(family)
+            && catalog.narrow().get(family).is_some_and(|listed| listed.contains_key(qualifier));
+        let cell_kinds = if reads_past { cell.kinds } else { cell.current_kinds() };
         for (position, name) in names[cell_name].iter().enumerate() {
             // Release 0.2.0 lists the qualified name of each cell with a shared qualifier.
             if used.names.contains(name) || (is_listed && (position == 0 || sharers[qualifier.as_str()] > 1)) {
-                let column = column(name, Source::Cell, cell.kinds.column_type().kind());
+                let column = column(name, Source::Cell, cell_kinds.column_type().kind());
                 columns.push(StateColumn { family: family.clone(), qualifier: qualifier.clone(), ..column });
-                kinds.push(cell.kinds);
+                kinds.push(cell_kinds);
             }
         }
     }
@@ -153,7 +161,7 @@ mod tests {
     fn catalogs() -> impl Strategy<Value = BTreeMap<CellName, CellColumn>> {
         let family = prop::sample::select(vec!["a", "b", "a:b"]).prop_map(str::to_owned);
         let qualifier = prop::sample::select(vec!["x", "a:x", "b:x", "a:a:x", "a:b:x", "player_id"]);
-        let cell = (0..4_u64).prop_map(|time| CellColumn { kinds: Kinds::INT, first_written: Hlc(time) });
+        let cell = (0..4_u64).prop_map(|time| CellColumn::new(Kinds::INT, Hlc(time)));
         prop::collection::btree_map((family, qualifier.prop_map(str::to_owned)), cell, 0..12)
     }
 

@@ -1,0 +1,61 @@
+//! Applies the commands of a [recount](super).
+
+use galoo_proto::{
+    command::{Outcome, PropertyKinds, Recount, recount::RecountedColumn},
+    record,
+};
+
+use crate::{
+    Result,
+    columns::IdGroup,
+    engine::Family,
+    key,
+    properties::{Kinds, Profile},
+    shard::{apply_batch::ApplyBatch, done},
+};
+
+impl ApplyBatch {
+    /// Begins a recount, or stores its results unless another one has begun since.
+    pub(crate) fn recount_catalogs(&mut self, recount: Recount) -> Result<Outcome> {
+        if recount.begun_hlc == 0 {
+            self.state.recount_hlc = self.hlc.0;
+            return Ok(done(true));
+        }
+        if recount.begun_hlc != self.state.recount_hlc {
+            return Ok(done(false));
+        }
+
+        for PropertyKinds { name, kinds } in &recount.properties {
+            let Some(stored) = self.properties.get(name).copied() else { continue };
+            let noted = if stored.recount_hlc == recount.begun_hlc { stored.noted_kinds } else { 0 };
+            let live_kinds = Some(Profile::from_bits(*kinds).with(Profile::from_bits(noted)).bits());
+            self.store_property(name, record::Property { live_kinds, ..stored });
+        }
+        recount.columns.iter().try_for_each(|column| self.recount_column(column))?;
+        if recount.is_last {
+            self.state.recount_hlc = 0;
+        }
+        Ok(done(true))
+    }
+
+    fn recount_column(&mut self, recounted: &RecountedColumn) -> Result<()> {
+        let key = key::in_keyspace(self.keyspace, &recounted.key);
+        let Some((group, (family, qualifier))) = key::parse_column(&key) else { return Ok(()) };
+        let Some(stored) = self.stored_column(&key)? else { return Ok(()) };
+        let found = u8::try_from(recounted.kinds).map_or(Kinds::ALL, Kinds);
+        let live_kinds = found.with(stored.noted_since(self.state.recount_hlc));
+        let column = stored.with_live_kinds(live_kinds);
+        if !recounted.is_removed || live_kinds != Kinds::default() {
+            self.set(Family::Meta, key, column.encode());
+            return Ok(());
+        }
+
+        // The columns from before shard format 12 belong to `players`.
+        let removed = key::removed_column(self.keyspace, group.unwrap_or(IdGroup::PLAIN), &family, &qualifier);
+        let column = self.stored_column(&removed)?.map_or(column, |earlier| earlier.with(column));
+        self.set(Family::Meta, removed, column.encode());
+        self.unset(Family::Meta, key);
+        self.state.removed_column_hlc = self.hlc.0;
+        Ok(())
+    }
+}
