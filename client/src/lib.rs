@@ -616,6 +616,15 @@ impl Client {
         Ok(self.call_data(to, Repeat::Always, &request, rpc).await?.map_err(Error::from))
     }
 
+    /// Streams the current cells of all players and entities of a game, at one instant.
+    pub async fn export_state(
+        &self,
+        request: data::ExportStateRequest,
+    ) -> Result<impl Stream<Item = Result<data::ScanResponse>> + use<>> {
+        let rpc = |mut data: DataClient<Pool>, request| async move { data.export_state(request).await };
+        Ok(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.map_err(Error::from))
+    }
+
     /// Streams a game's events shard by shard in sequence order, or in the reverse order.
     pub async fn scan_game(
         &self,

@@ -21,6 +21,7 @@ pub mod large_table;
 pub mod leaderboard;
 pub mod limits;
 mod lineage;
+pub mod lossless;
 pub mod overflow;
 pub mod schedule;
 pub mod shard_map;

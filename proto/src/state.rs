@@ -24,6 +24,17 @@ impl Value {
     }
 }
 
+/// Returns the [summand](Mutation::summand) with which a `sum` leaderboard follows the change of a number.
+#[expect(clippy::cast_precision_loss, reason = "a sum that has a float is a float")]
+pub fn summand(old: Option<&Kind>, new: Option<&Kind>) -> Option<f64> {
+    let number = |kind: Option<&Kind>| match kind? {
+        Kind::Int(int) => Some(*int as f64),
+        Kind::Float(float) => Some(*float),
+        _ => None,
+    };
+    Some(number(new)? - number(old)?).filter(|difference| difference.is_finite())
+}
+
 /// Returns the name of the first feature that is used.
 fn first_used<const COUNT: usize>(features: [(&'static str, bool); COUNT]) -> Option<&'static str> {
     features.into_iter().find_map(|(name, is_used)| is_used.then_some(name))
@@ -43,6 +54,17 @@ fn feature_of_write(preconditions: &[Precondition], mutations: &[Mutation]) -> O
         return Some("a precondition on the last write");
     }
     mutations.iter().find_map(of_mutation)
+}
+
+impl Mutation {
+    /// Names a feature of the mutation that needs cluster version 4. An older replica would ignore it.
+    pub fn version_4_feature(&self) -> Option<&'static str> {
+        first_used([
+            ("skipping periodic leaderboards", self.skips_periodic_leaderboards),
+            ("a summand", self.summand.is_some()),
+            ("the time of a restored value", self.restored_from_ms.is_some()),
+        ])
+    }
 }
 
 impl MutateRequest {

@@ -361,7 +361,8 @@ fn bounds(field: &'static str, low: Option<i64>, high: Option<i64>) -> Result<()
     }
 }
 
-fn mutation(mutation: &value::Mutation) -> Result<(), Invalid> {
+/// Checks one mutation of a client.
+pub fn mutation(mutation: &value::Mutation) -> Result<(), Invalid> {
     let unnamed = |field, value: &str| match value.is_empty() {
         true => Ok(()),
         false => {
@@ -400,6 +401,9 @@ fn mutation(mutation: &value::Mutation) -> Result<(), Invalid> {
         only_with(mutation.floor.map(|floor| floor.to_string()), "mutations.floor", "no value without increment")?;
         only_with(mutation.ceiling.map(|max| max.to_string()), "mutations.ceiling", "no value without increment")?;
     }
+    let is_misplaced = |summand: &f64| !summand.is_finite() || !matches!(mutation.change, Some(Change::Put(_)));
+    let summand = mutation.summand.filter(is_misplaced).map(|summand| summand.to_string());
+    only_with(summand, "mutations.summand", "a finite number, and only with put")?;
     if mutation.floor.is_none() && mutation.ceiling.is_none() {
         only_with(mutation.clamp.then(|| "true".to_owned()), "mutations.clamp", "no value without floor or ceiling")?;
     }

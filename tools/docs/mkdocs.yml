@@ -79,6 +79,7 @@ nav:
       - moving-data/import.md
       - moving-data/data-quality.md
       - moving-data/export.md
+      - moving-data/state.md
       - moving-data/kafka-recipes.md
       - moving-data/pipes.md
       - moving-data/alerts.md

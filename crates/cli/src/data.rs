@@ -380,6 +380,7 @@ fn mutation(args: &PutArgs, kind: ValueKind, family: String, qualifier: String) 
         ttl_ms: args.ttl,
         expires_at_ms: args.expires_at,
         keep_expiry: args.keep_expiry,
+        ..Mutation::default()
     })
 }
 

@@ -7,13 +7,14 @@
 //!
 //! Three stages run concurrently: a thread parses runs, [`history`] compares and records them, and [`sender`] sends
 //! them. [`command`] repeats this for each file, and [`report`] prints the results. [`aliases`] then merges anonymous
-//! ids into their players, and [`undo`] deletes the events of an import.
+//! ids into their players, and [`undo`] deletes the events of an import. [`state`] loads player state instead.
 
 mod aliases;
 mod command;
 mod history;
 mod report;
 mod sender;
+mod state;
 mod undo;
 
 use std::path::{Path, PathBuf};
@@ -68,6 +69,15 @@ pub struct ImportArgs {
     /// With `--undo`, also remove the aliases that the import created, unless they have other events
     #[arg(long, requires = "undo")]
     remove_aliases: bool,
+    /// Import player state instead of events: the output of `galoo export --state`, or a table with a row per player
+    #[arg(long, conflicts_with_all = EVENT_OPTIONS)]
+    state: bool,
+    /// With --state, the family of a table's columns that are not named FAMILY:QUALIFIER
+    #[arg(long, value_name = "NAME", requires = "state")]
+    family: Option<String>,
+    /// With --state, leave the scores of daily, weekly, monthly and seasonal leaderboards unchanged
+    #[arg(long, requires = "state")]
+    skip_periodic_leaderboards: bool,
     /// Product that exported the input: posthog, mixpanel, amplitude, segment, ga4, firebase, unity, playfab,
     /// gameanalytics, aws, snowplow, galoo, none or auto
     #[arg(long, default_value = "auto", value_name = "NAME")]
@@ -131,6 +141,20 @@ pub struct ImportArgs {
     connection: Connection,
 }
 
+/// The options that have no meaning for player state.
+const EVENT_OPTIONS: [&str; 11] = [
+    "undo",
+    "from",
+    "time_field",
+    "time_unit",
+    "time_format",
+    "time_zone",
+    "type_field",
+    "event_type",
+    "id_field",
+    "anonymous_id_field",
+    "no_aliases",
+];
 /// The reasons why an input can differ from an earlier import.
 const CONFLICT_CAUSES: &str =
     "The input has changed, or it was first imported with different fields, or this --source named another input.";
@@ -228,6 +252,9 @@ impl ImportArgs {
             dry_run: false,
             undo: false,
             remove_aliases: false,
+            state: false,
+            family: None,
+            skip_periodic_leaderboards: false,
             from: VendorOption::default(),
             format: None,
             encoding: None,

@@ -83,7 +83,7 @@ pub enum Command {
     /// Create, list, drop and read leaderboards
     #[command(subcommand, after_help = "Example: galoo leaderboard create rpg high_score --cell stats:score")]
     Leaderboard(leaderboards::LeaderboardCommand),
-    /// Import events from NDJSON, JSON, CSV or Parquet files (`-` reads standard input)
+    /// Import events or player state from NDJSON, JSON, CSV or Parquet files (`-` reads standard input)
     #[command(after_help = "Example: galoo import --game sc2 sc2.ndjson.zst")]
     Import(import::ImportArgs),
     /// Store one event
@@ -108,9 +108,9 @@ Example: galoo transact rpg --if-at-least ann bag:gold 50 --increment ann bag:go
     /// Merge an id, such as an anonymous one, with a player, or separate them again
     #[command(after_help = "Example: galoo alias --game rpg device-7f3a ann")]
     Alias(aliases::AliasArgs),
-    /// Export everything about a player that `forget` would erase, as NDJSON
+    /// Export everything about a player that `forget` would erase, or the state of all players, as NDJSON
     #[command(after_help = "\
-Each line is an object with one key, and later releases may add others. The player's aliases follow the player.
+For a player, each line is an object with one key, and later releases may add others. The player's aliases follow the player.
   {\"cell\": ...}               a value of the player's state, including the retained older versions
   {\"score\": ...}              the player's entry in one period of a leaderboard
   {\"event\": ...}              an event, in time order
@@ -197,7 +197,7 @@ Example: galoo watch --game rpg --player ann --snapshot")]
     /// Show the checksum of each shard of a game
     #[command(after_help = "Example: galoo checksum --game rpg")]
     Checksum(status::ChecksumArgs),
-    /// Compact a game's stored events into as few segments as possible, on every node
+    /// Compact a game's events into as few segments as possible, and free the space of deleted state, on every node
     #[command(after_help = "Example: galoo compact --game rpg")]
     Compact(compact::CompactArgs),
     /// Start a local three-node cluster, load a million events, kill a node, and verify the results

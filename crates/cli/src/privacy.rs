@@ -1,4 +1,4 @@
-//! `galoo export` and `galoo forget`: export and erase all data about a player.
+//! `galoo export` and `galoo forget`: export and erase all data about a player, or export a game's state.
 
 use std::io::Write;
 
@@ -8,7 +8,8 @@ use galoo_client::Client;
 use galoo_proto::{
     Hlc,
     admin::ErasedPlace,
-    data::{ExportPlayerRequest, ExportedRecord, RollupRow},
+    data::{ExportPlayerRequest, ExportStateRequest, ExportedRecord, RollupRow},
+    lossless,
 };
 use serde_json::json;
 
@@ -24,8 +25,14 @@ use super::{
 #[derive(Args)]
 pub struct ExportArgs {
     /// Player id
-    #[arg(value_parser = player_id())]
-    player: String,
+    #[arg(value_parser = player_id(), required_unless_present = "state")]
+    player: Option<String>,
+    /// Export the current cells of all players instead, in the form that `galoo import --state` reads
+    #[arg(long, conflicts_with = "player")]
+    state: bool,
+    /// With --state, export only this family; may be repeated
+    #[arg(long = "family", value_name = "NAME", conflicts_with = "player")]
+    families: Vec<String>,
     #[command(flatten)]
     game: GameFlag,
     #[command(flatten)]
@@ -34,8 +41,12 @@ pub struct ExportArgs {
 
 /// Prints all data about a player as NDJSON. Each line has one key that names its kind.
 pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
-    let request = ExportPlayerRequest { game: args.game.into_name(), player_id: args.player };
-    let mut pages = args.connection.connect().await?.export_player(request).await?.boxed();
+    let client = args.connection.connect().await?;
+    let game = args.game.into_name();
+    let Some(player_id) = args.player else {
+        return export_state(&client, ExportStateRequest { game, families: args.families }).await;
+    };
+    let mut pages = client.export_player(ExportPlayerRequest { game, player_id }).await?.boxed();
     while let Some(page) = pages.next().await {
         let page = page?;
         let mut out = std::io::stdout().lock();
@@ -47,6 +58,27 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
         let written =
             cells.chain(scores).chain(records).chain(events).chain(rows).try_for_each(|line| writeln!(out, "{line}"));
         output::printed(written.and_then(|()| out.flush()))?;
+    }
+    Ok(())
+}
+
+/// Prints one line for each cell of a game.
+async fn export_state(client: &Client, request: ExportStateRequest) -> Result<(), Failure> {
+    let mut pages = client.export_state(request).await?.boxed();
+    let mut incomplete_rows = 0;
+    while let Some(page) = pages.next().await {
+        let mut text = String::new();
+        for row in page?.rows {
+            incomplete_rows += u64::from(row.has_omitted_cells);
+            text.extend(row.cells.iter().map(|cell| lossless::cell_line(&row.player_id, cell) + "\n"));
+        }
+        output::printed(std::io::stdout().write_all(text.as_bytes()))?;
+    }
+    if incomplete_rows > 0 {
+        output::stderr_line(format_args!(
+            "warning: the export omits the internal cells of {}, such as Redis keys; a backup has them",
+            galoo_import::counted(incomplete_rows, "row")
+        ));
     }
     Ok(())
 }

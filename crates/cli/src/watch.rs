@@ -37,17 +37,20 @@ pub struct WatchArgs {
     /// Stop after this many changes; 0 means no limit
     #[arg(long, default_value_t = 0)]
     limit: u32,
+    /// Print values as `galoo export --state` does, which keeps their types
+    #[arg(long)]
+    lossless: bool,
     #[command(flatten)]
     game: GameFlag,
     #[command(flatten)]
     connection: Connection,
 }
 
-fn value_text(value: &Value) -> String {
+fn plain_text(value: &Value) -> String {
     output::value_json(value).to_string()
 }
 
-fn change_text(change: &StateChange) -> String {
+fn change_text(change: &StateChange, value_text: fn(&Value) -> String) -> String {
     let time = output::time_text(Hlc(change.version).millis().cast_signed());
     let start = format!("{time}  {}  {}", change.player_id, kind_name(change.kind()));
     let cell = format!("{}:{}", change.family, change.qualifier);
@@ -61,19 +64,21 @@ fn change_text(change: &StateChange) -> String {
     }
 }
 
-fn print(response: &WatchResponse, is_json: bool) -> Result<(), Failure> {
+fn print(response: &WatchResponse, is_json: bool, value_text: fn(&Value) -> String) -> Result<(), Failure> {
     if !is_json {
         return response
             .changes
             .iter()
-            .try_for_each(|change| output::line(escape::terminal_line(&change_text(change))));
+            .try_for_each(|change| output::line(escape::terminal_line(&change_text(change, value_text))));
     }
     response.changes.iter().try_for_each(|change| output::line(change_json(change, value_text)))?;
     output::line(json!({"cursor": response.cursor, "caught_up": response.caught_up}))
 }
 
 pub(super) async fn run(args: WatchArgs) -> Result<(), Failure> {
-    let WatchArgs { players, families, snapshot, from_start, cursor, until_now, limit, game, connection } = args;
+    let WatchArgs { players, families, snapshot, from_start, cursor, until_now, limit, lossless, game, connection } =
+        args;
+    let value_text = if lossless { galoo_proto::lossless::encode } else { plain_text };
     let start = match (snapshot, from_start) {
         (true, _) => Start::Snapshot,
         (false, true) => Start::Oldest,
@@ -99,7 +104,7 @@ pub(super) async fn run(args: WatchArgs) -> Result<(), Failure> {
         let mut responses = client.watch(request.clone()).await?.boxed();
         while let Some(response) = responses.next().await {
             let response = response?;
-            print(&response, connection.json)?;
+            print(&response, connection.json, value_text)?;
             request.limit = request.limit.saturating_sub(u32::try_from(response.changes.len()).unwrap_or(u32::MAX));
             is_complete = (limit > 0 && request.limit == 0) || (until_now && response.caught_up);
             request.cursor = response.cursor;

@@ -13,7 +13,7 @@
 //! for each released [`revision`] of the extended rules.
 //!
 //! [`manifest`] and [`read_back`] determine which lines an earlier import has stored. [`message`] applies the field
-//! mapping to the records of a topic.
+//! mapping to the records of a topic. [`state`] reads player state instead of events.
 //!
 //! Invariants:
 //!
@@ -50,6 +50,7 @@ pub mod runs;
 mod sample;
 mod scanner;
 pub mod source;
+pub mod state;
 pub mod time_format;
 pub mod time_zone;
 pub mod timestamp;

@@ -81,6 +81,7 @@ def table():
         ("Data.ReadLeaderboard", READ, IN_GAME),
         ("Data.ScanPlayer", READ, PLAYER),
         ("Data.ExportPlayer", READ, PLAYER),
+        ("Data.ExportState", READ, IN_GAME),
         ("Data.ScanGame", READ, IN_GAME),
         ("Data.Tail", READ, {"game": GAME, "from_start": True}),
         ("Data.WatchRollup", READ, IN_GAME),

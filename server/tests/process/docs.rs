@@ -173,6 +173,11 @@ fn export_examples_run() {
 }
 
 #[test]
+fn state_import_examples_run() {
+    run_examples("docs/moving-data/state.md");
+}
+
+#[test]
 fn pipe_examples_run() {
     run_examples("docs/moving-data/pipes.md");
 }

@@ -106,3 +106,38 @@ fn an_undo_deletes_events_that_aliases_have_moved() {
 fn an_undo_works_after_an_erasure_with_a_dead_node_and_in_a_restored_game() {
     run_script("repair/imports.py", "import httpx, psycopg", &["faults"]);
 }
+
+fn run_state(scenario: &str) {
+    run_script("repair/state.py", "import httpx, psycopg, pyarrow", &[scenario]);
+}
+
+#[test]
+fn arbitrary_state_is_exported_and_imported_unchanged() {
+    run_state("round_trip");
+}
+
+#[test]
+fn a_table_of_players_is_imported_without_its_rejected_rows() {
+    run_state("tables");
+}
+
+#[test]
+fn imports_and_jobs_count_in_periodic_leaderboards_only_as_intended() {
+    run_state("leaderboards");
+}
+
+#[test]
+fn a_rollback_keeps_a_score_of_an_earlier_period_out_of_the_current_one() {
+    run_state("rollbacks");
+}
+
+#[test]
+fn a_compaction_returns_the_space_of_deleted_state() {
+    run_state("space");
+}
+
+#[test]
+#[ignore = "full tier: a dead node and a restore"]
+fn state_moves_after_a_split_an_erasure_a_dead_node_and_a_restore() {
+    run_state("faults");
+}

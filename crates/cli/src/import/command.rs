@@ -30,7 +30,7 @@ use super::{
     history::is_earlier_import,
     read_runs, refused,
     report::{Imported, Report, Totals},
-    send, undo,
+    send, state, undo,
 };
 use crate::{Failure, output};
 
@@ -51,6 +51,9 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
     let files = paths::expand(&args.files).map_err(refused)?;
     if files.len() > 1 && args.source.is_some() {
         return Err(refused(format_args!("--source names one input, but there are {} files", files.len())));
+    }
+    if args.state {
+        return state::run(&args, &files).await;
     }
     let single = files.first().filter(|_| paths::is_single(&args.files, &files));
     if args.undo {
@@ -217,7 +220,7 @@ fn spinner(file: &Path, quiet: bool) -> ProgressBar {
     spinner
 }
 
-fn progress_bar(total_bytes: Option<u64>, quiet: bool) -> ProgressBar {
+pub(super) fn progress_bar(total_bytes: Option<u64>, quiet: bool) -> ProgressBar {
     if quiet || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

@@ -250,6 +250,9 @@ impl GameJobs {
 
     /// Ends the selection and lets the job run, if it is still selecting. `stored_hlc` comes from [`Self::counts`].
     pub async fn start(&self, job: u64, program: &Program, stored_hlc: u64) -> Result<(), NodeError> {
+        if program.skips_periodic_leaderboards {
+            self.writes.local.require_version(ClusterVersion::V4, "skipping periodic leaderboards")?;
+        }
         let program = program.encode_to_vec();
         let transition =
             Transition { from: State::Selecting.into(), to: State::Running.into(), program, error: String::new() };

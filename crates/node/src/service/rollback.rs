@@ -18,6 +18,7 @@ use galoo_proto::{
     command::rejection::Reason,
     data::TransactRequest,
     limits::{BATCH_BYTES_MAX, HISTORY_PAGE_BYTES_MAX, HISTORY_PAGE_CHANGES_MAX, MUTATIONS_MAX, TTL_MS_MAX},
+    state,
     topic::INTERNAL_FAMILY_PREFIX,
     validate,
     value::{
@@ -76,7 +77,13 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
         let erased = view.erased();
         let planned = blocking(move || plan_attempt(&view, &copy, to));
         let (mut response, transaction) = planned.await??;
-        let Some(transaction) = transaction else { return Ok(response) };
+        let Some(mut transaction) = transaction else { return Ok(response) };
+        if node.local().cluster_version() < ClusterVersion::V4 {
+            for mutation in transaction.writes.iter_mut().flat_map(|write| &mut write.mutations) {
+                mutation.summand = None;
+                mutation.restored_from_ms = None;
+            }
+        }
         let guard = erasure_guard(&transaction, erased);
         let rejection = match node.writes().transact_unless_erased(transaction, guard).await? {
             Ok(committed) => {
@@ -180,13 +187,20 @@ fn transaction(
     let unchanged = Precondition { test: Some(Test::Version(plan.row_version)), ..Default::default() };
     let mut writes: Vec<PlayerWrite> = plan.changes.chunks(MUTATIONS_MAX).map(write).collect();
     let mut preconditions = vec![unchanged];
-    for (mutation, change) in writes.iter_mut().flat_map(|write| &mut write.mutations).zip(&plan.changes) {
+    let mutations = writes.iter_mut().flat_map(|write| &mut write.mutations);
+    for (mutation, (change, written)) in mutations.zip(plan.changes.iter().zip(&plan.written)) {
+        if !boards.iter().any(|board| board.is_score_cell(&change.family, &change.qualifier)) {
+            continue;
+        }
+        mutation.restored_from_ms = written.map(|written| written.millis().cast_signed());
         if let Some(difference) = summed_difference(change, boards) {
             mutation.change = Some(Change::Increment(difference));
             // The expiry of the old value would not change the row's version.
             let family = change.family.clone();
             let qualifier = change.qualifier.clone();
             preconditions.push(Precondition { family, qualifier, test: change.old_value.clone().map(Test::Equals) });
+        } else if let (Some(old), Some(new)) = (&change.old_value, &change.new_value) {
+            mutation.summand = state::summand(old.kind.as_ref(), new.kind.as_ref());
         }
     }
     if let Some(first) = writes.first_mut() {
@@ -278,7 +292,8 @@ mod tests {
     }
 
     fn planned(changes: Vec<CellChange>) -> Result<TransactRequest, NodeError> {
-        let plan = RollbackPlan { changes, row_version: 7, now: Hlc::from_millis(1_000) };
+        let plan =
+            RollbackPlan { written: vec![None; changes.len()], changes, row_version: 7, now: Hlc::from_millis(1_000) };
         transaction(&RollbackPlayerRequest { player_id: "ann".into(), ..Default::default() }, &plan, &[])
     }
 
@@ -296,7 +311,12 @@ mod tests {
     #[test]
     fn only_the_rollback_of_an_empty_row_is_guarded_against_erasures() {
         let guard = |row_version| {
-            let plan = RollbackPlan { changes: vec![put("x", value::Kind::Int(1))], row_version, now: Hlc(9) };
+            let plan = RollbackPlan {
+                changes: vec![put("x", value::Kind::Int(1))],
+                written: vec![None],
+                row_version,
+                now: Hlc(9),
+            };
             erasure_guard(&transaction(&RollbackPlayerRequest::default(), &plan, &[]).expect("fits"), Hlc(5))
         };
         assert_eq!([0, 7].map(guard), [Some(Hlc(5)), None]);

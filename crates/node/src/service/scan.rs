@@ -5,6 +5,7 @@ mod export;
 pub(crate) mod filter;
 mod player_tail;
 mod remote;
+mod state;
 mod tail;
 
 use std::{pin::Pin, sync::Arc, time::Duration};

@@ -545,6 +545,9 @@ impl Writes {
         if let Some(feature) = request.version_3_feature() {
             self.local.require_version(galoo_proto::ClusterVersion::V3, feature)?;
         }
+        if let Some(feature) = request.mutations.iter().find_map(Mutation::version_4_feature) {
+            self.local.require_version(galoo_proto::ClusterVersion::V4, feature)?;
+        }
         check_json(&request.mutations)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;

@@ -8,7 +8,7 @@ use galoo_proto::{
     command::{Mutated, Rejection},
     data::{MutateRequest, TransactRequest, Transacted},
     validate::{self, Invalid},
-    value::{Event, PlayerWrite},
+    value::{Event, Mutation, PlayerWrite},
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -120,6 +120,10 @@ impl Writes {
         }
         if let Some(feature) = request.version_3_feature() {
             self.local.require_version(ClusterVersion::V3, feature)?;
+        }
+        let mut mutations = request.writes.iter().flat_map(|write| &write.mutations);
+        if let Some(feature) = mutations.find_map(Mutation::version_4_feature) {
+            self.local.require_version(ClusterVersion::V4, feature)?;
         }
         self.activity.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
 

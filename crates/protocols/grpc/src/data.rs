@@ -22,10 +22,11 @@ use galoo_node::{
 };
 use galoo_proto::data::{
     AliasRequest, AliasResponse, AnswerBatch, AppendPart, AppendRequest, AppendResponse, CallBatch, CallError,
-    ExportPlayerRequest, GetManyRequest, GetManyResponse, GetRequest, GetResponse, ListProducersRequest,
-    ListProducersResponse, MutateRequest, MutateResponse, PartError, RegisterProducerRequest, RegisterProducerResponse,
-    RollupBucket, ScanGameRequest, ScanPlayerRequest, TailRequest, TransactRequest, TransactResponse,
-    WatchRollupRequest, append_part, data_server::Data, mutate_response, part_error, transact_response,
+    ExportPlayerRequest, ExportStateRequest, GetManyRequest, GetManyResponse, GetRequest, GetResponse,
+    ListProducersRequest, ListProducersResponse, MutateRequest, MutateResponse, PartError, RegisterProducerRequest,
+    RegisterProducerResponse, RollupBucket, ScanGameRequest, ScanPlayerRequest, TailRequest, TransactRequest,
+    TransactResponse, WatchRollupRequest, append_part, data_server::Data, mutate_response, part_error,
+    transact_response,
 };
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -346,19 +347,16 @@ impl Data for DataService {
     type ExportPlayerStream = Pages;
 
     async fn export_player(&self, request: Request<ExportPlayerRequest>) -> Result<Response<Pages>, Status> {
-        let client = gate::client(&request)?;
-        let game = &request.get_ref().game;
-        let reader = self.reader(&request, game).await;
-
-        // Audit both granted and denied exports, before any data is sent. Requests from other nodes are exempt.
-        let code = reader.as_ref().map_or_else(Status::code, |_| Code::Ok);
-        if !gate::is_node(&client) && matches!(code, Code::Ok | Code::PermissionDenied) {
-            let player = AuditEntry::player(&request.get_ref().player_id);
-            self.0.node()?.access().audit(AuditEntry::new(&client, "export_player", game, &player, code)).await;
-        }
-
-        let reader = reader?;
+        let ExportPlayerRequest { game, player_id } = request.get_ref();
+        let reader = self.audited_reader(&request, game, "export_player", &AuditEntry::player(player_id)).await?;
         Ok(Response::new(reader.guard(self.0.export_player(RequestContext::of(&request), request.into_inner()).await?)))
+    }
+
+    type ExportStateStream = Pages;
+
+    async fn export_state(&self, request: Request<ExportStateRequest>) -> Result<Response<Pages>, Status> {
+        let reader = self.audited_reader(&request, &request.get_ref().game, "export_state", "").await?;
+        Ok(Response::new(reader.guard(self.0.export_state(request.into_inner()).await?)))
     }
 
     type ScanGameStream = Pages;

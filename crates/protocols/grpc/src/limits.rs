@@ -33,7 +33,7 @@ use crate::{
 pub const SCANS_MAX: usize = 2_048;
 
 /// The methods that count towards [`SCANS_MAX`].
-const SCAN_METHODS: [&str; 4] = ["ScanPlayer", "ExportPlayer", "ScanGame", "Tail"];
+const SCAN_METHODS: [&str; 5] = ["ScanPlayer", "ExportPlayer", "ExportState", "ScanGame", "Tail"];
 
 /// The number of permits for running calls, which is too large to limit them.
 const CALL_PERMITS: u32 = u32::MAX;

@@ -161,7 +161,7 @@ impl View {
         let mut walk = CellWalk { page, family, qualifier, previous: None };
         if current.version >= from {
             let before = Hlc(from.0 - 1);
-            walk.previous = self.past_version_at(cell, before)?;
+            walk.previous = self.past_version_at(cell, before)?.map(|(_, past)| past);
             let end = key::past(cell, before);
             let mut pasts = self.reader.rows(Family::History, cell..end.as_slice(), Direction::Backward)?;
             while let Some((past, row)) = pasts.next()? {
@@ -179,12 +179,12 @@ impl View {
         Ok(())
     }
 
-    /// Returns the newest version in a cell's history that was written at or before `time`.
-    pub(super) fn past_version_at(&self, cell: &[u8], time: Hlc) -> Result<Option<PastVersion>> {
+    /// Returns the newest version in a cell's history that was written at or before `time`, with its own time.
+    pub(super) fn past_version_at(&self, cell: &[u8], time: Hlc) -> Result<Option<(Hlc, PastVersion)>> {
         let range = key::pasts(cell, time);
         let mut pasts = self.reader.rows(Family::History, &range.start..&range.end, Direction::Forward)?;
         let newest = pasts.next()?;
-        newest.map(|(_, row)| PastVersion::decode(row)).transpose()
+        newest.map(|(past, row)| Ok((key::past_version(past)?, PastVersion::decode(row)?))).transpose()
     }
 
     /// Returns the earliest time from which a player's state is known, and the reason why it is not known before.

@@ -27,6 +27,8 @@ const EXPIRY_TOLERANCE_MS: u64 = 1_000;
 pub struct RollbackPlan {
     /// Puts and deletes without a version, ordered by cell.
     pub changes: Vec<CellChange>,
+    /// For each change, the time at which the restored value was written.
+    pub written: Vec<Option<Hlc>>,
     /// The version of the whole row from which the changes were computed, or 0 if the row has no cells.
     pub row_version: u64,
     /// The time at which expiry was judged.
@@ -62,6 +64,7 @@ impl View {
         let range = key::cells(self.keyspace, player, selection);
         let mut rows = self.cells_since(to, &range.start..&range.end, Direction::Forward)?;
         let mut changes = Vec::new();
+        let mut written = Vec::new();
         while let Some((cell, row)) = rows.next()? {
             let CurrentCell { version, values } = CurrentCell::decode(row)?;
             if version <= to {
@@ -70,18 +73,19 @@ impl View {
             let is_live = |content: &Content| content.1 > self.now;
             let current = values.first().map(|newest| (newest.value.clone(), newest.expires)).filter(is_live);
             let target = match values.into_iter().find(|value| value.at <= to) {
-                Some(value) => Some((value.value, value.expires)),
+                Some(value) => Some(((value.value, value.expires), value.at)),
                 None => {
                     let past = self.past_version_at(cell, to)?;
-                    past.filter(|past| past.until > to).map(|past| (past.value, past.expiry))
+                    past.filter(|(_, past)| past.until > to).map(|(at, past)| ((past.value, past.expiry), at))
                 }
             };
-            let target = target.filter(is_live);
+            let (target, written_at) = target.filter(|(content, _)| is_live(content)).unzip();
             if is_same(current.as_ref(), target.as_ref()) {
                 continue;
             }
             let (family, qualifier) = cell_names(cell)?;
             let kind = if target.is_some() { Kind::Put } else { Kind::Delete };
+            written.push(written_at);
             changes.push(CellChange {
                 family,
                 qualifier,
@@ -92,6 +96,6 @@ impl View {
                 new_value: target.map(|(value, _)| value),
             });
         }
-        Ok(RollbackPlan { changes, row_version: self.row_version(player)?.0, now: self.now })
+        Ok(RollbackPlan { changes, written, row_version: self.row_version(player)?.0, now: self.now })
     }
 }

@@ -97,6 +97,10 @@ impl PlayerToken {
         self.check_row(player)?;
         // A failed precondition returns its cell.
         preconditions.iter().try_for_each(|condition| self.check_readable(&condition.family))?;
+        let changes_ranking = |mutation: &Mutation| {
+            mutation.skips_periodic_leaderboards || mutation.summand.is_some() || mutation.restored_from_ms.is_some()
+        };
+        forbid(mutations.iter().any(changes_ranking), "change how a write counts in leaderboards")?;
         mutations.iter().try_for_each(|mutation| self.check_mutation(mutation))?;
         events.iter().try_for_each(|event| self.check_event(event))
     }

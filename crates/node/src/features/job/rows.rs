@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    Token,
+    ClusterVersion, Token,
     command::{CommitTransaction, Rejection, TransactionPart, outcome, rejection::Reason},
     data::TransactRequest,
     job::{Column, Program, Row},
@@ -153,7 +153,12 @@ impl GameJobs {
         read_views(move || view.job_rows(job, JobRows::Rejected, &from, REJECTIONS_PAGE_ROWS_MAX)).await
     }
 
-    fn request(&self, program: &Program, writes: Vec<PlayerWrite>) -> TransactRequest {
+    fn request(&self, program: &Program, mut writes: Vec<PlayerWrite>) -> TransactRequest {
+        let has_summands = self.writes.local.cluster_version() >= ClusterVersion::V4;
+        for mutation in writes.iter_mut().flat_map(|write| &mut write.mutations) {
+            mutation.skips_periodic_leaderboards = program.skips_periodic_leaderboards;
+            mutation.summand = mutation.summand.filter(|_| has_summands);
+        }
         TransactRequest {
             game: self.game.clone(),
             writes,

@@ -89,6 +89,24 @@ impl DataService {
         self.player_reader(request, game, None).await
     }
 
+    /// Like [`Self::reader`], and audits the grant or the denial before any data is sent. Other nodes are exempt.
+    pub(super) async fn audited_reader<T>(
+        &self,
+        request: &Request<T>,
+        game: &str,
+        action: &'static str,
+        detail: &str,
+    ) -> Result<Reader, Status> {
+        let client = gate::client(request)?;
+        let reader = self.reader(request, game).await;
+        let code = reader.as_ref().map_or_else(Status::code, |_| tonic::Code::Ok);
+        if !gate::is_node(&client) && matches!(code, tonic::Code::Ok | tonic::Code::PermissionDenied) {
+            let entry = galoo_node::access::AuditEntry::new(&client, action, game, detail, code);
+            self.0.node()?.access().audit(entry).await;
+        }
+        reader
+    }
+
     /// Like [`Self::reader`], for a read that also counts against the limit of `player`.
     pub(super) async fn player_reader<T>(
         &self,

@@ -210,6 +210,7 @@ fn mutation(mut given: MutationJson<'_>) -> Result<Mutation, ApiError> {
         ttl_ms: given.ttl_ms,
         expires_at_ms: given.expires_at_ms,
         keep_expiry: given.keep_expiry.unwrap_or_default(),
+        ..Mutation::default()
     })
 }
 

@@ -13,7 +13,12 @@ use galoo_proto::{
     Hlc,
     command::{Outcome, Rejection, outcome, rejection::Reason},
     leaderboard::{METADATA_BYTES_MAX, PARTITION_BYTES_MAX},
-    value::{Leaderboard, Mutation, Value, leaderboard::Mode, mutation::Change, value::Kind},
+    value::{
+        Leaderboard, Mutation, Value,
+        leaderboard::{Mode, Period},
+        mutation::Change,
+        value::Kind,
+    },
 };
 use prost::Message;
 
@@ -50,6 +55,11 @@ fn affects(mutation: &Mutation, family: &str, qualifier: &str) -> bool {
     clears(mutation, family) || (mutation.qualifier == qualifier && mutation.family == family)
 }
 
+/// Returns whether a mutation may change the scores of a leaderboard.
+fn reaches(mutation: &Mutation, definition: &Leaderboard) -> bool {
+    !mutation.skips_periodic_leaderboards || definition.period() == Period::AllTime
+}
+
 /// Returns the operand of a `min` or `max` that has lost against the cell's number.
 fn losing_operand(write: &CellWrite<'_>) -> Option<Score> {
     match &write.mutation.change {
@@ -73,7 +83,10 @@ fn next_score(definition: &Leaderboard, mode: Mode, score: Option<Score>, write:
         }
         (Mode::Sum, _) if losing_operand(write).is_some() => score,
         (Mode::Sum, Some(Change::Increment(by))) => score.into_iter().chain([Score::Int(*by)]).reduce(Score::plus),
-        (Mode::Sum, _) => score.into_iter().chain(written).reduce(Score::plus),
+        (Mode::Sum, _) => {
+            let summand = write.mutation.summand.map(|summand| Value { kind: Some(Kind::Float(summand)) });
+            score.into_iter().chain(summand.as_ref().and_then(Score::of).or(written)).reduce(Score::plus)
+        }
     }
 }
 
@@ -159,7 +172,10 @@ impl ApplyBatch {
                 self.update_entries_by_qualifier(&mut nodes, board, player, writes, changed)?;
                 continue;
             }
-            let is_score = |write: &&CellWrite<'_>| affects(write.mutation, &definition.family, &definition.qualifier);
+            let is_score = |write: &&CellWrite<'_>| {
+                affects(write.mutation, &definition.family, &definition.qualifier)
+                    && reaches(write.mutation, definition)
+            };
             let scores: Vec<&CellWrite<'_>> = writes.iter().filter(is_score).collect();
             let may_move = definition.is_partitioned_by_cell()
                 && writes.iter().any(|write| {
@@ -184,10 +200,11 @@ impl ApplyBatch {
         writes: &[CellWrite<'_>],
         changed: &[ChangedCell],
     ) -> Result<()> {
-        let family = &self.leaderboards.boards[board].definition.family;
+        let definition = &self.leaderboards.boards[board].definition;
+        let family = &definition.family;
         let mut is_cleared = false;
         let mut scores: BTreeMap<&str, Vec<&CellWrite<'_>>> = BTreeMap::new();
-        for write in writes {
+        for write in writes.iter().filter(|write| reaches(write.mutation, definition)) {
             if clears(write.mutation, family) {
                 is_cleared = true;
                 scores.clear();
@@ -231,7 +248,11 @@ impl ApplyBatch {
         let mut expires = live.map_or(NEVER, |old| old.expires);
         let mut has_counted = false;
         for write in scores {
-            let score = next_score(definition, mode, standing.map(|previous| previous.score), write);
+            let predates_period = write.mutation.restored_from_ms.is_some_and(|written_ms| {
+                definition.period_ms(target.period).is_some_and(|period_ms| written_ms < period_ms.start)
+            });
+            let previous_score = standing.map(|previous| previous.score);
+            let score = next_score(definition, mode, previous_score, write).filter(|_| !predates_period);
             let position = score.map(|score| score.position(order));
             let same = standing.filter(|previous| position == Some(previous.score.position(order)));
             let achieved_ms = same.map_or(self.hlc.millis(), |previous| previous.achieved_ms);

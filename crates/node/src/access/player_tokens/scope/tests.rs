@@ -94,6 +94,9 @@ fn a_write_touches_only_the_chosen_families_of_the_own_row() {
         (|write| write.mutations[0].change = Some(Change::DeleteRow(0)), "whole row"),
         (|write| write.mutations[1].ttl_ms = Some(0), "expiry"),
         (|write| write.mutations[1].expires_at_ms = Some(1), "expiry"),
+        (|write| write.mutations[1].skips_periodic_leaderboards = true, "leaderboards"),
+        (|write| write.mutations[1].summand = Some(1.0), "leaderboards"),
+        (|write| write.mutations[1].restored_from_ms = Some(1), "leaderboards"),
     ];
     assert_cases(write(), mutate, cases);
     assert_cases(write(), transact, cases);

@@ -20,6 +20,7 @@ use futures::TryStreamExt;
 use galoo_pgtypes::{Type, Value as SqlValue, Zone, parse, sqlstate};
 use galoo_proto::{
     job::{Column, Program, Row, program::Verb, verdict::Outcome},
+    state,
     value::{
         IntRange, Mutation, Null, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test, value::Kind,
     },
@@ -345,12 +346,13 @@ impl Evaluator {
             if assignment.is_additive && is_integer && amount.is_some() && old.is_some() {
                 tests[at] = Test::Within(IntRange::default());
             }
+            let summand = if amount.is_none() && assignment.is_relative { state::summand(old, new) } else { None };
             let change = match (amount, value) {
                 (Some(amount), _) => Change::Increment(amount),
                 (None, Some(value)) => Change::Put(value),
                 (None, None) => Change::Delete(Null::Null.into()),
             };
-            mutations.push(mutation(&columns[at], row, change));
+            mutations.push(Mutation { summand, ..mutation(&columns[at], row, change) });
         }
 
         match self.program.verb() {

@@ -21,7 +21,7 @@ pub(in crate::write) struct JobDefinition {
     pub(super) name: Option<String>,
     pub(super) if_not_exists: bool,
     pub(super) is_dry_run: bool,
-    /// A program that has only the job's rate and its sources and sinks.
+    /// A program that has only the job's options.
     pub(super) options: Box<Program>,
 }
 
@@ -106,6 +106,7 @@ pub(in crate::write) fn definition(rest: &mut Tokens<'_>) -> Result<Option<JobDe
         sink: flag(&mut given, "sink")?,
         sources: invariants(&mut given, "sources"),
         sinks: invariants(&mut given, "sinks"),
+        skips_periodic_leaderboards: flag(&mut given, "skip_periodic_leaderboards")?,
         ..Program::default()
     });
     given.finish()?;

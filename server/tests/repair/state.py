@@ -1,0 +1,209 @@
+"""Player state is exported and imported without loss, and its space returns. Usage: state.py GALOO SCENARIO ..."""
+
+import base64
+import json
+import random
+import tempfile
+import time
+from pathlib import Path
+
+import pyarrow
+import pyarrow.parquet
+
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.backups import copy_game
+from galoo_nodes.http_api import Api
+from galoo_nodes.sql import Session
+
+TEXTS = ["", "7", "true", "null", "a\0b", "line\nbreak", 'é"\\', "\\x00", "{}", "🎲"]
+
+
+def any_value(rng):
+    return rng.choice([
+        None,
+        rng.random() < 0.5,
+        rng.randint(-(2**63), 2**63 - 1),
+        float(rng.randint(0, 9)),
+        rng.uniform(-1, 1) * 10.0 ** rng.randint(-300, 300),
+        {"$float": rng.choice(["NaN", "Infinity", "-Infinity"])},
+        rng.choice(TEXTS),
+        {"$bytes": base64.b64encode(rng.randbytes(rng.randint(0, 9))).decode()},
+        {"$json": rng.choice([None, 7, "a", {"$bytes": "AA=="}])},
+        [1, {"a": rng.choice(TEXTS)}],
+    ])
+
+
+def fill(api, rng, players):
+    """Writes arbitrary cells, and returns them as the lines of an export."""
+    expiry = int(time.time() * 1000) + 3_600_000
+    cells = []
+    for number in range(players):
+        player, puts = f"p{number}{rng.choice(TEXTS)}", []
+        for qualifier in range(rng.randint(1, 6)):
+            cell = {"family": rng.choice(["bag", "brief"]), "qualifier": f"{qualifier}:{rng.choice(TEXTS)}"}
+            cell["value"] = any_value(rng)
+            expires = rng.choice([None, expiry + number])
+            puts.append({"op": "put", **cell, **({"expires_at_ms": expires} if expires else {"ttl_ms": 0})})
+            cells.append({"player_id": player, **cell, "expires_ms": expires})
+        api.call("POST", "transactions", {"writes": [{"player_id": player, "mutations": puts}]})
+    return cells
+
+
+def export(cluster, game, *options):
+    done = cluster.attempt("export", "--state", "--game", game, *options)
+    expect_equal((done.returncode, done.stderr), (0, ""), f"the export of {game}")
+    return done.stdout
+
+
+def canonical(cells):
+    return sorted(json.dumps(cell, sort_keys=True) for cell in cells)
+
+
+def parsed(text):
+    return canonical(json.loads(line) for line in text.split("\n") if line)
+
+
+def load(cluster, game, text, *options, source="input"):
+    words = ["import", "--state", "--game", game, "--source", source, *options, "-"]
+    report = cluster.cli(*words, stdin=text)
+    return report["stored"], report["duplicates"]
+
+
+def round_trip(binary):
+    seed = random.randrange(2**32)
+    print("seed", seed)
+    with running(binary, 1) as cluster:
+        for game, shards in (("g", "2"), ("copy", "3")):
+            cluster.cli("game", "create", game, "--shards", shards)
+            cluster.cli("family", "set", "--game", game, "brief", "--ttl", "1h")
+        cells = fill(Api(cluster.nodes[0]), random.Random(seed), 300)
+
+        # One row needs several transactions, and one cell is longer than any line of events.
+        wide = [{"qualifier": f"q{number}", "value": number} for number in range(2_500)]
+        wide.append({"qualifier": "save", "value": {"$bytes": base64.b64encode(bytes(2**20)).decode()}})
+        wide.append({"qualifier": "pretty", "json_text": '{\n  "a": 1\n}\n'})
+        wide = [{"player_id": "wide", "family": "bag", **cell, "expires_ms": None} for cell in wide]
+        expect_equal(load(cluster, "g", "\n".join(map(json.dumps, wide))), (len(wide), 0), "the wide row")
+        cells += wide
+
+        text = export(cluster, "g")
+        expect_equal(parsed(text), canonical(cells), "the export")
+        expect_equal(load(cluster, "copy", text), (len(cells), 0), "the import")
+        expect_equal(export(cluster, "copy"), text, "the copy")
+        brief = [cell for cell in cells if cell["family"] == "brief"]
+        expect_equal(parsed(export(cluster, "copy", "--family", "brief")), canonical(brief), "one family")
+
+        # A repeated import keeps the game's later writes, even after a split.
+        cluster.cli("put", "--game", "copy", "wide", "bag:q7", "0")
+        cluster.split(*cluster.shards("copy"))
+        expect_equal(load(cluster, "copy", text), (0, len(cells)), "the repeated import")
+        Session(cluster.nodes[0], "copy").check(("SELECT q7 FROM players WHERE player_id = 'wide'", [(0,)]))
+
+
+def tables(binary):
+    with running(binary, 1) as cluster, tempfile.TemporaryDirectory() as directory:
+        cluster.cli("game", "create", "g", "--shards", "2")
+        cluster.cli("invariant", "set", "g", "gold", "--cell", "bag:gold", "--floor", "0", "--conserved")
+        session = Session(cluster.nodes[0])
+        table, rejected = Path(directory, "players.csv"), Path(directory, "rejected.ndjson")
+        rows = [f"{number},{-1 if number == 70 else number},0{number}" for number in range(300)]
+        table.write_text("\n".join(["id,bag:gold,zip", *rows, "5,50,", ",1,"]))
+        words = ["import", "--state", "--game", "g", "--rejected", str(rejected)]
+        cluster.refused(3, "specify --family", *words, str(table))
+        cluster.refused(3, "rejected 2 lines", *words, "--family", "home", str(table))
+        expect_equal([json.loads(line)["line"] for line in rejected.read_text().splitlines()], [72, 303], "rejected")
+
+        pyarrow.parquet.write_table(pyarrow.table({"player_id": ["5"], "km": [2.0]}), Path(directory, "km.parquet"))
+        cluster.cli(*words, "--family", "stats", str(Path(directory, "km.parquet")))
+        session.check(
+            ("SELECT count(*) FROM players", [(299,)]),
+            ("SELECT gold, zip, km FROM players WHERE player_id = '5'", [(50, "05", 2.0)]),
+        )
+
+
+def leaderboards(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "1")
+        season = ["--period", "season", "--season-start", "2020-01-01T00:00:00Z", "--season-length", "36000d"]
+        cluster.cli("leaderboard", "create", "g", "season", "--cell", "stats:km", "--mode", "sum", *season)
+        cluster.cli("leaderboard", "create", "g", "ever", "--cell", "stats:km", "--mode", "latest")
+        session = Session(cluster.nodes[0])
+
+        def expect_scores(*expected):
+            for board, scores in zip(("season", "ever"), expected, strict=True):
+                entries = Api(cluster.nodes[0]).call("GET", f"leaderboards/{board}/top")["entries"]
+                expect_equal([entry["score"] for entry in entries], scores, board)
+
+        load(cluster, "g", "id,stats:km\nann,1000.5\n", "--skip-periodic-leaderboards")
+        expect_scores([], [1000.5])
+        session.check(("UPDATE players SET km = km + 1 WHERE true", "UPDATE 1"))
+        expect_scores([1.0], [1001.5])
+        job = "CREATE JOB j WITH (skip_periodic_leaderboards = true) AS UPDATE players SET km = 7 WHERE true"
+        session.check((job, "CREATE JOB"), ("WAIT FOR JOB j", "WAIT FOR JOB"))
+        expect_scores([1.0], [7.0])
+
+
+def rollbacks(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "1")
+        api = Api(cluster.nodes[0])
+
+        def put(value):
+            cluster.cli("put", "--game", "g", "ann", "stats:km", value)
+            return str(int(time.time() * 1000))
+
+        def expect_scores(to, expected):
+            cluster.cli("player", "rollback", "g", "ann", "--to", to, "--reason", "a cheat")
+            for mode, scores in expected.items():
+                entries = api.call("GET", f"leaderboards/{mode}/top")["entries"]
+                expect_equal([entry["score"] for entry in entries], scores, mode)
+
+        last_season = put("900.5")
+        season = ["--period", "season", "--season-start", str(int(last_season) + 1), "--season-length", "7d"]
+        for mode in ("best", "latest", "sum"):
+            cluster.cli("leaderboard", "create", "g", mode, "--cell", "stats:km", "--mode", mode, *season)
+        honest = put("2.5")
+        Session(cluster.nodes[0]).check(("UPDATE players SET km = km + 100 WHERE true", "UPDATE 1"))
+        expect_scores(honest, {"best": [102.5], "latest": [2.5], "sum": [2.5]})
+        expect_scores(last_season, {"best": [], "latest": [], "sum": []})
+
+
+def space(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "1")
+        cluster.cli("game", "alter", "g", "--history-retention", "1s", "--now")
+        rng = random.Random(1)
+        load(cluster, "g", "id,game:save\n" + "".join(f"p{n},x{rng.randbytes(2_000).hex()}\n" for n in range(2_000)))
+
+        def compacted_bytes():
+            cluster.cli("compact", "--game", "g")
+            return sum(file.stat().st_size for file in list(cluster.nodes[0].data.rglob("*.sst")) if file.exists())
+
+        before = compacted_bytes()
+        expect(before > 4_000_000, f"the state takes {before} bytes")
+        Session(cluster.nodes[0]).check(("DELETE FROM players WHERE true", "DELETE 2000"))
+        wait_until(lambda: compacted_bytes() < before / 10, "the return of the space", poll_seconds=1)
+
+
+def faults(binary):
+    with running(binary, 4) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "4", "--groups", "4")
+        cells = fill(Api(cluster.nodes[0]), random.Random(1), 100)
+        cluster.split(*cluster.shards("g"))
+        copy_game(cluster)
+        cluster.kill(cluster.nodes[3])
+        erased = next(cell["player_id"] for cell in cells if "\0" not in cell["player_id"])
+        cluster.cli("forget", "--game", "copy", erased)
+        expected = canonical(cell for cell in cells if cell["player_id"] != erased)
+        wait_until(lambda: cluster.attempt("export", "--state", "--game", "copy").returncode == 0, "new leaders")
+        text = export(cluster, "copy")
+        expect_equal(parsed(text), expected, "the restored game")
+
+        wait_until(lambda: cluster.attempt("export", "--state", "--game", "g").returncode == 0, "new leaders")
+        Session(cluster.nodes[0]).check(("DELETE FROM players WHERE true", "DELETE 100"))
+        load(cluster, "g", text)
+        expect_equal(parsed(export(cluster, "g")), expected, "the import")
+
+
+if __name__ == "__main__":
+    run_scenarios(round_trip, tables, leaderboards, rollbacks, space, faults)
