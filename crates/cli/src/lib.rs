@@ -110,7 +110,7 @@ Example: galoo transact rpg --if-at-least ann bag:gold 50 --increment ann bag:go
     Alias(aliases::AliasArgs),
     /// Export everything about a player that `forget` would erase, or the state of all players, as NDJSON
     #[command(after_help = "\
-For a player, each line is an object with one key, and later releases may add others. The player's aliases follow the player.
+Each line about a player is an object with one key, and later releases may add others. Aliases follow their player.
   {\"cell\": ...}               a value of the player's state, including the retained older versions
   {\"score\": ...}              the player's entry in one period of a leaderboard
   {\"event\": ...}              an event, in time order

@@ -19,18 +19,20 @@ TEXTS = ["", "7", "true", "null", "a\0b", "line\nbreak", 'é"\\', "\\x00", "{}",
 
 
 def any_value(rng):
-    return rng.choice([
-        None,
-        rng.random() < 0.5,
-        rng.randint(-(2**63), 2**63 - 1),
-        float(rng.randint(0, 9)),
-        rng.uniform(-1, 1) * 10.0 ** rng.randint(-300, 300),
-        {"$float": rng.choice(["NaN", "Infinity", "-Infinity"])},
-        rng.choice(TEXTS),
-        {"$bytes": base64.b64encode(rng.randbytes(rng.randint(0, 9))).decode()},
-        {"$json": rng.choice([None, 7, "a", {"$bytes": "AA=="}])},
-        [1, {"a": rng.choice(TEXTS)}],
-    ])
+    return rng.choice(
+        [
+            None,
+            rng.random() < 0.5,
+            rng.randint(-(2**63), 2**63 - 1),
+            float(rng.randint(0, 9)),
+            rng.uniform(-1, 1) * 10.0 ** rng.randint(-300, 300),
+            {"$float": rng.choice(["NaN", "Infinity", "-Infinity"])},
+            rng.choice(TEXTS),
+            {"$bytes": base64.b64encode(rng.randbytes(rng.randint(0, 9))).decode()},
+            {"$json": rng.choice([None, 7, "a", {"$bytes": "AA=="}])},
+            [1, {"a": rng.choice(TEXTS)}],
+        ]
+    )
 
 
 def fill(api, rng, players):

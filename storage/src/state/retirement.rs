@@ -81,7 +81,7 @@ impl ApplyBatch {
         Ok(done(true))
     }
 
-    /// Makes a row's header independent of its expired cells, without changing the [row's version](Header::row_version).
+    /// Makes a row's header independent of its expired cells, and keeps the [row's version](Header::row_version).
     /// Returns false if that is not possible yet.
     fn rebase_header(&mut self, player: &str) -> Result<bool> {
         let key = key::row(self.keyspace, player);

@@ -429,7 +429,7 @@ impl Context {
         Ok(())
     }
 
-    /// Estimates the size of a key's names and values from up to `samples` elements. Returns `None` if it does not exist.
+    /// Estimates the size of a key's names and values from up to `samples` elements, or returns `None` if it is absent.
     pub fn estimate_bytes(&mut self, key: &[u8], samples: usize) -> Result<Option<u64>, Error> {
         let Some(kind) = self.kind(key)? else { return Ok(None) };
         let content = if kind == Kind::String {

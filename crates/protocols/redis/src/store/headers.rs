@@ -3,8 +3,8 @@
 //! The header of a key that is created while its row is half full goes to the overflow family of [`HEADERS`], and stays
 //! there until the key is deleted. Its content overflows too, so such a key takes no room in the row.
 //!
-//! The ordinary cell `_galoo.redis.large:keys` counts these headers. Without it, no lookup tries the overflow family. It
-//! also keeps the row from being empty, which would leave it without a version for a commit's precondition.
+//! The ordinary cell `_galoo.redis.large:keys` counts these headers. Without it, no lookup tries the overflow family.
+//! It also keeps the row from being empty, which would leave it without a version for a commit's precondition.
 
 use std::sync::LazyLock;
 
