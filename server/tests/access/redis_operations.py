@@ -17,7 +17,7 @@ READS = """
     lindex llen lpos lrange mget pexpiretime pttl randomkey scan scard sdiff sinter sintercard sismember smembers
     smismember srandmember sscan strlen substr sunion touch ttl type watch zcard zcount zlexcount zmscore zrandmember
     zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore
-    bitcount bitfield_ro bitpos getbit pfcount sort_ro zdiff zinter zintercard zunion
+    bitcount bitfield_ro bitpos getbit memory pfcount sort_ro zdiff zinter zintercard zunion
     xinfo xlen xpending xrange xread xrevrange eval_ro evalsha_ro script pubsub subscribe psubscribe ssubscribe
 """
 WRITES = """
@@ -34,6 +34,7 @@ WRITES = """
 ARGUMENTS = {
     **dict.fromkeys(["blpop", "brpop", "bzpopmax", "bzpopmin"], "1 0.001"),
     "brpoplpush": "1 1 0.001",
+    "memory": "usage 1",
     "script": "exists 1",
 }
 STATEFUL = ("quit", "reset", "multi", "select", "subscribe", "psubscribe", "ssubscribe")
