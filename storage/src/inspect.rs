@@ -299,7 +299,8 @@ fn message<M: Message + Default + Debug>(value: &[u8]) -> Result<String> {
 fn kinds(value: &[u8]) -> Result<String> {
     match value {
         [kinds] => Ok(format!("{:?}", Kinds(*kinds))),
-        _ => Err(Error::row("kinds", "expected 1 byte")),
+        // A recount extends the row.
+        _ => Ok(format!("{:?}", crate::columns::CellColumn::decode(value)?)),
     }
 }
 

@@ -29,6 +29,17 @@ class Purchases(Session):
         of_players = [self.run("SELECT price FROM events WHERE player_id = %s", f"p{number}") for number in range(20)]
         expect_equal(sum(map(len, of_players)), count, "the events of single players")
 
+    def check_totals_after_erasure(self, before, after):
+        """Each replica subtracts an erased player in the background. No third result may appear meanwhile."""
+
+        def is_applied():
+            [totals] = self.run("SELECT sum(n), sum(revenue) FROM daily")
+            expect(totals in (before, after), f"the rollup has {totals}")
+            return totals == after
+
+        wait_until(is_applied, "the erasure in the rollup")
+        self.check_totals(*after)
+
 
 @contextlib.contextmanager
 def filled(binary, nodes):
@@ -147,13 +158,13 @@ def faults(binary):
         with outage(cluster, cluster.nodes[3], compare="g"):
             session.check(("COMMIT", "COMMIT"))
             expect_equal([warning.split()[:3] for warning in session.warnings], [["40", "of", "100"]], "the warnings")
-            other.check_totals(330, 4300)
-        Purchases(cluster.nodes[3]).check_totals(330, 4300)
+            other.check_totals_after_erasure((350, 4500), (330, 4300))
+        Purchases(cluster.nodes[3]).check_totals_after_erasure((350, 4500), (330, 4300))
         wait_for_rebuild(cluster)
 
         now_ms = wait_for_archived_time(cluster, repository)
         restore_copy(cluster, repository, now_ms)
-        Purchases(cluster.nodes[0], "copy").check_totals(330, 4300)
+        Purchases(cluster.nodes[0], "copy").check_totals_after_erasure((350, 4500), (330, 4300))
         wait_for_rebuild(cluster, "copy")
 
 
