@@ -27,6 +27,8 @@ use crate::{
 
 /// Maximum length of a line of an export. An escape takes up to six bytes for one.
 const CELL_LINE_BYTES_MAX: usize = 7 * CELL_BYTES_MAX;
+/// The keys by which a line of an export is recognized.
+const CELL_KEYS: [&str; 3] = ["player_id", "family", "qualifier"];
 
 /// The options that say how to read a table.
 #[derive(Debug, Clone, Default)]
@@ -93,8 +95,7 @@ fn parse_cell(text: &[u8]) -> Result<(String, Vec<Mutation>), String> {
 fn is_export(prefix: &[u8]) -> bool {
     let text = String::from_utf8_lossy(prefix);
     let first = text.trim_start_matches('\u{feff}').trim_start().lines().next().unwrap_or_default();
-    first.starts_with('{')
-        && ["player_id", "family", "qualifier"].iter().all(|key| first.contains(&format!("\"{key}\":")))
+    first.starts_with('{') && CELL_KEYS.iter().all(|key| first.contains(&format!("\"{key}\":")))
 }
 
 /// The rows of a table.
@@ -128,6 +129,10 @@ impl Table {
                 Line::TooLong { head, bytes } => (head, Err(format!("the row is too long: {bytes} bytes"))),
                 Line::Invalid { text, reason } => (text, Err(reason.to_owned())),
                 Line::Text(text) => match read_object(text, members) {
+                    // An export that was saved in another encoding or layout.
+                    Ok(row) if CELL_KEYS.iter().all(|key| members.position(row, key).is_some()) => {
+                        (text, parse_cell(text))
+                    }
                     Ok(row) => {
                         let refuse = |problem| SourceError::Format { name: name.to_owned(), problem };
                         (text, parse_row(row, members, options).map_err(refuse)?)
@@ -215,7 +220,7 @@ impl StateInput {
     fn of_source(source: Source, options: TableOptions) -> Result<Self, SourceError> {
         let name = source.name().to_owned();
         let (source_key, meter, total_bytes) = (source.source_key(), source.meter(), source.total_bytes());
-        let lines = if options.family.is_none() && is_export(&source.prefix()) {
+        let lines = if is_export(&source.prefix()) {
             Lines::Cells(Box::new(BufReader::new(source)), 0)
         } else {
             let mut plan = PlanOptions::default();

@@ -55,6 +55,15 @@ fn the_longest_cell_is_read_and_a_longer_line_is_skipped() {
 }
 
 #[test]
+fn an_export_is_never_read_as_a_table() {
+    let line = r#"{"player_id":"ann","family":"bag","qualifier":"gold","value":5}"#;
+    let expected = read(line, None).unwrap();
+    for text in [line.to_owned(), format!("[\n{line}\n]")] {
+        assert_eq!(read(&text, Some("other")).unwrap(), expected, "{text}");
+    }
+}
+
+#[test]
 fn a_row_becomes_a_cell_for_each_column_with_a_value() {
     let cell = |family: &str, qualifier: &str, kind| put(family.into(), qualifier.into(), Value { kind: Some(kind) });
     let expected = [

@@ -111,6 +111,7 @@ def tables(binary):
         rows = [f"{number},{-1 if number == 70 else number},0{number}" for number in range(300)]
         table.write_text("\n".join(["id,bag:gold,zip", *rows, "5,50,", ",1,"]))
         words = ["import", "--state", "--game", "g", "--rejected", str(rejected)]
+        cluster.refused(3, "is empty", *words, "--source", "nothing", "-")
         cluster.refused(3, "specify --family", *words, str(table))
         cluster.refused(3, "rejected 2 lines", *words, "--family", "home", str(table))
         expect_equal([json.loads(line)["line"] for line in rejected.read_text().splitlines()], [72, 303], "rejected")

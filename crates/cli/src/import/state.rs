@@ -272,6 +272,9 @@ impl Loader<'_> {
     }
 
     fn finish(self, started: Instant) -> Result<(), Failure> {
+        if self.lines == 0 {
+            return Err(refused("the input is empty: it has no players"));
+        }
         let Self { args, counts: Counts { stored, duplicates }, lines, bad_lines, .. } = self;
         let rejected = self.dead_letters.map(DeadLetters::finish).transpose().context(CANNOT_REJECT)?.flatten();
         let seconds = started.elapsed().as_secs_f64();
