@@ -40,11 +40,18 @@ fn a_write_that_waits_for_its_quorum_is_logged_with_the_phase_and_the_callers_tr
     set();
 
     // The followers stop for less than an election timeout.
-    let signal = |signal: &str| {
-        let ids = [1, 2].map(|node| cluster.process_id(node).expect("runs").to_string());
-        assert!(Command::new("kill").arg(signal).args(ids).status().expect("runs").success());
-    };
+    let ids = [1, 2].map(|node| cluster.process_id(node).expect("runs").to_string());
+    let signal = |signal: &str| assert!(Command::new("kill").arg(signal).args(&ids).status().expect("runs").success());
     signal("-STOP");
+
+    // Until one thread has received the signal, the others can still acknowledge a write.
+    let is_stopped = |id: &String| {
+        let status = fs::read_to_string(format!("/proc/{id}/status"));
+        status.map_or(true, |status| status.contains("(stopped)"))
+    };
+    while !ids.iter().all(is_stopped) {
+        thread::sleep(Duration::from_millis(1));
+    }
     thread::scope(|scope| {
         let headers = format!("Content-Type: application/json\r\ntraceparent: {TRACEPARENT}\r\n");
         let event = r#"{"player_id":"ann","event_type":"e"}"#;
