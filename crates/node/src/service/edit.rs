@@ -10,6 +10,7 @@ use galoo_proto::{
     command::rejection::Reason,
     data::{GetRequest, TransactRequest},
     limits::EVENT_TIME_UNSET,
+    state,
     topic::INTERNAL_FAMILY_PREFIX,
     validate,
     value::{
@@ -54,7 +55,13 @@ impl Service {
             return Err(NodeError::InvalidState(message).into());
         }
 
-        let transaction = transaction(&request, old.value.as_ref(), author);
+        let mut transaction = transaction(&request, old.value.as_ref(), author);
+        if let Some(mutation) = transaction.writes.iter_mut().flat_map(|write| &mut write.mutations).next()
+            && let (Some(old), Some(Change::Put(new))) = (&old.value, &mutation.change)
+            && node.local().cluster_version() >= ClusterVersion::V4
+        {
+            mutation.summand = state::summand(old.kind.as_ref(), new.kind.as_ref());
+        }
         match Box::pin(node.writes().transact(transaction)).await? {
             Ok(committed) => Ok(EditCellResponse { version: committed.version }),
             Err(rejection) if rejection.reason() == Reason::PreconditionFailed => {

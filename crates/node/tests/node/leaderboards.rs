@@ -50,6 +50,7 @@ fn top(node: &TestNode, name: &str) -> Vec<String> {
     let entries = response.expect("the leaderboard is read").entries.into_iter();
     let entries = entries.map(|entry| match entry.score.and_then(|score| score.kind) {
         Some(Kind::Int(score)) => format!("{} {} {score}", entry.rank, entry.player_id),
+        Some(Kind::Float(score)) => format!("{} {} {score:?}", entry.rank, entry.player_id),
         other => panic!("the score of {} is {other:?}", entry.player_id),
     });
     entries.collect()
@@ -123,4 +124,26 @@ fn each_period_has_one_end_event_across_a_failover() {
     }
     let starts = wait_until("more periods end", || Some(ended_periods(survivor)).filter(|all| all.len() > before + 1));
     assert!(starts.windows(2).all(|pair| pair[1] == pair[0] + 1_000), "{starts:?}");
+}
+
+#[test]
+fn an_edit_of_a_float_changes_a_sum_by_the_difference() {
+    let cluster = Cluster::with_game(1, 1);
+    let node = &cluster[0];
+    create(node, "sum", Mode::Sum);
+    let mut expected_version = 0;
+    for score in [100.5, 90.5] {
+        let request = galoo_proto::admin::EditCellRequest {
+            game: GAME.into(),
+            player_id: "ann".into(),
+            family: FAMILY.into(),
+            qualifier: QUALIFIER.into(),
+            expected_version,
+            value: Some(galoo_proto::value::Value { kind: Some(Kind::Float(score)) }),
+            reason: "ticket 7".into(),
+            source_and_sink: false,
+        };
+        expected_version = node.run(node.service.edit_cell(request, "user sam")).expect("commits").version;
+        assert_eq!(top(node, "sum"), [format!("1 ann {score}")]);
+    }
 }
