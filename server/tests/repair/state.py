@@ -40,7 +40,7 @@ def fill(api, rng, players):
     expiry = int(time.time() * 1000) + 3_600_000
     cells = []
     for number in range(players):
-        player, puts = f"p{number}{rng.choice(TEXTS)}", []
+        player, puts = f"p{number}-{rng.choice(TEXTS)}", []
         for qualifier in range(rng.randint(1, 6)):
             cell = {"family": rng.choice(["bag", "brief"]), "qualifier": f"{qualifier}:{rng.choice(TEXTS)}"}
             cell["value"] = any_value(rng)
@@ -94,6 +94,12 @@ def round_trip(binary):
         expect_equal(export(cluster, "copy"), text, "the copy")
         brief = [cell for cell in cells if cell["family"] == "brief"]
         expect_equal(parsed(export(cluster, "copy", "--family", "brief")), canonical(brief), "one family")
+
+        cluster.cli("family", "set", "--game", "copy", "bag", "--track", "1h")
+        words = ["watch", "--game", "copy", "--player", "wide", "--snapshot", "--until-now", "--lossless", "--json"]
+        changes = [json.loads(line) for line in cluster.attempt(*words).stdout.splitlines()]
+        saves = [change["new_value"] for change in changes if change.get("qualifier") == "save"]
+        expect_equal(saves, [cell["value"] for cell in wide if cell["qualifier"] == "save"], "the watched bytes")
 
         # A repeated import keeps the game's later writes, even after a split.
         cluster.cli("put", "--game", "copy", "wide", "bag:q7", "0")
