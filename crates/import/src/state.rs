@@ -219,7 +219,9 @@ impl StateInput {
 
     fn of_source(source: Source, options: TableOptions) -> Result<Self, SourceError> {
         let name = source.name().to_owned();
-        let (source_key, meter, total_bytes) = (source.source_key(), source.meter(), source.total_bytes());
+        let source_key = source.source_key();
+        let meter = source.meter();
+        let total_bytes = source.total_bytes();
         let lines = if is_export(&source.prefix()) {
             Lines::Cells(Box::new(BufReader::new(source)), 0)
         } else {

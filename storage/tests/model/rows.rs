@@ -147,7 +147,9 @@ fn cost_of_queue(dead: usize, has_expired: bool) -> [u64; 2] {
             ttl_ms,
             ..Mutation::default()
         };
-        let (range, player_id, mutations) = (Some(TokenRange::FULL.into()), "p0".to_owned(), cells.map(cell).collect());
+        let range = Some(TokenRange::FULL.into());
+        let player_id = "p0".to_owned();
+        let mutations = cells.map(cell).collect();
         Body::Mutate(MutatePlayer { range, player_id, mutations, preconditions, ..MutatePlayer::default() })
     };
     world.apply(mutate(dead..dead + 10, Change::Put(int(1)), None, Vec::new()));

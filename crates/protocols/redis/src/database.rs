@@ -338,7 +338,9 @@ impl Database {
             listings: listings.clone(),
         };
         let job = |read_bytes_max, reply_bytes_max| {
-            let (rows, units, families) = (rows.clone(), units.to_vec(), environment.invariant_families.clone());
+            let rows = rows.clone();
+            let units = units.to_vec();
+            let families = environment.invariant_families.clone();
             let environment = environment.clone();
             let new_context = move || Context::new(Some(rows.clone()), environment.clone(), read_bytes_max);
             move || evaluate(new_context, &units, reply_bytes_max, &families)
