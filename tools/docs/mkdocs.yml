@@ -125,6 +125,7 @@ nav:
       - reference/kinesis.md
       - reference/metrics.md
       - reference/limits.md
+      - reference/unsupported.md
       - reference/errors.md
   - benchmarks.md
   - Contributing:
