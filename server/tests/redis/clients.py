@@ -15,6 +15,7 @@ import redis
 from resp import PROGRAMS, WAIT_SECONDS_MAX, encode, expect_equal, split, wait_until
 
 NODE_SOURCES = pathlib.Path(__file__).with_name("node")
+MIGRATION_SCRIPT = pathlib.Path(__file__).resolve().parents[3] / "examples/copy_redis_keys.py"
 
 
 def output(command: list, stdin: bytes = b"", **options) -> str:
@@ -145,6 +146,28 @@ def other_protocols(client: redis.Redis, galoo: str, grpc: str, pg: str) -> None
     expect_equal({cell["qualifier"]: cell["value"] for cell in cells}, {"value": "third"}, "the replaced hash")
 
 
+def migration_script(address: str) -> None:
+    """Copies a key of each type to another database, twice, with the script of the migration guide."""
+    urls = [f"redis://{address}/{database}" for database in (0, 9)]
+    source, target = map(redis.Redis.from_url, urls)
+    elements = [b"%d" % i for i in range(600)]
+    source.set("copy:string", b"\xff", ex=3600)
+    source.hset("copy:hash", mapping={"gold": 7})
+    source.rpush("copy:list", *elements)
+    source.sadd("copy:set", "ann")
+    source.zadd("copy:zset", {"ann": 1.5})
+    for _ in range(2):
+        output([sys.executable, MIGRATION_SCRIPT, *urls, "copy:*"])
+
+    expect_equal(target.dbsize(), 5)
+    expect_equal(target.get("copy:string"), b"\xff")
+    expect_equal(target.pexpiretime("copy:string"), source.pexpiretime("copy:string"))
+    expect_equal(target.hgetall("copy:hash"), {b"gold": b"7"})
+    expect_equal(target.lrange("copy:list", 0, -1), elements)
+    expect_equal(target.smembers("copy:set"), {b"ann"})
+    expect_equal(target.zscore("copy:zset", "ann"), 1.5)
+
+
 def main() -> None:
     galoo, addresses, grpc, pg = sys.argv[1:]
     nodes = addresses.split(",")
@@ -155,6 +178,7 @@ def main() -> None:
     node_clients(nodes[-1])
     expiry(writer, reader)
     other_protocols(writer, galoo, grpc, pg)
+    migration_script(nodes[0])
 
 
 if __name__ == "__main__":
