@@ -51,6 +51,8 @@ class GameRelay(ThreadingHTTPServer):
         self.body_bytes_max: int | None = None
         """A larger request gets a proxy's 413, with `refusal_headers`."""
         self.refusal_headers = [("Content-Type", "text/html")]
+        self.sent_at_ms_min = 0
+        """A request with an earlier `Galoo-Sent-At-Ms` is dropped, as in the mode `offline`."""
         self.exchanges: list[Exchange] = []
         self._connections: set[object] = set()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -101,7 +103,8 @@ class _Handler(BaseHTTPRequestHandler):
         if length > (self.server.body_bytes_max or length):
             self._respond(413, self.server.refusal_headers, b"<html>Request Entity Too Large</html>")
             return
-        mode = self.server.mode
+        is_outdated = int(self.headers.get("Galoo-Sent-At-Ms", 0)) < self.server.sent_at_ms_min
+        mode = "offline" if is_outdated else self.server.mode
         status, headers, response = self._forward(body) if mode in ("online", "lossy") else (0, [], b"")
 
         request_headers = {name.lower(): value for name, value in self.headers.items()}

@@ -67,6 +67,8 @@ def match_commands(person: Person, session: Session, skew_ms: int) -> list[Comma
 class Week(GameTest):
     def test_the_metrics_of_a_week_equal_the_script(self) -> None:
         self.relay.body_bytes_max = 8 << 10
+        # Days pass in an instant here, so a request of a past day can still be in flight when the network returns.
+        self.relay.sent_at_ms_min = now_ms() - 60 * MINUTE_MS
         people = plan_people(now_ms() // DAY_MS)
         for person in people:
             if person.habit != "borrows":
