@@ -38,6 +38,8 @@ pub const BATCH_EVENTS_MAX: usize = 10_000;
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a gRPC message, which must fit a full batch and its encoding overhead.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of a message between nodes, which must fit the largest command and the intent that it stores.
+pub const PEER_MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Maximum length of a family name, which is non-empty.
 pub const FAMILY_BYTES_MAX: usize = 64;
 /// Maximum number of declared families in a game.
@@ -103,6 +105,8 @@ pub const TRANSACTION_PLAYERS_MAX: usize = 256;
 pub const TRANSACTION_WRITES_MAX: usize = 2_048;
 /// Maximum number of players in a transaction of the Redis protocol, where each key without a tag is a player.
 pub const REDIS_TRANSACTION_PLAYERS_MAX: usize = 10_000;
+/// Maximum size of such a transaction from cluster version 4. Renaming or storing a collection writes all its elements.
+pub const REDIS_TRANSACTION_BYTES_MAX: usize = 24 << 20;
 /// Maximum size of the values that a transaction computes (counters, lists and sets) and of its changes to conserved
 /// sums.
 pub const TRANSACTION_RESULT_BYTES_MAX: usize = 1 << 20;
@@ -218,6 +222,7 @@ pub const UNDOABLE_BATCHES_MAX: u64 = 262_144;
 
 /// A full batch and its encoding overhead must fit in one gRPC message.
 const _: () = assert!(BATCH_BYTES_MAX + BATCH_EVENTS_MAX * 32 < GRPC_MESSAGE_BYTES_MAX);
+const _: () = assert!(REDIS_TRANSACTION_BYTES_MAX + BATCH_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
 
 /// How long a retention that may be a mistake waits before any event expires: one day.
 pub const RETENTION_DELAY_MS: u64 = 86_400_000;

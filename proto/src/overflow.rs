@@ -62,8 +62,8 @@ mod tests {
             TransactRequest { writes: vec![write], ..Default::default() }
         };
         assert!(validate::transaction(&request(Change::Delete(0))).is_err());
-        assert!(validate::transaction_within(&request(Change::Delete(0)), 1, 1, true).is_ok());
-        assert!(validate::transaction_within(&request(Change::Increment(1)), 1, 1, true).is_err());
+        assert!(validate::redis_transaction(&request(Change::Delete(0))).is_ok());
+        assert!(validate::redis_transaction(&request(Change::Increment(1))).is_err());
 
         let read = |family| GetRequest { player_id: "ann".into(), family, ..Default::default() };
         assert!(validate::get(&read(family.clone())).is_err());

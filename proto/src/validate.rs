@@ -241,17 +241,23 @@ pub fn cell_value(value: &value::Value) -> Result<(), Invalid> {
 pub fn change(request: &MutateRequest) -> Result<(), Invalid> {
     let MutateRequest { player_id, preconditions, mutations, events, .. } = request;
     player_write(player_id, preconditions, mutations, events, usize::from(events.is_empty()), false)?;
-    request_bytes(request.encoded_len())
+    request_bytes(request.encoded_len(), BATCH_BYTES_MAX)
 }
 
 /// Checks a transaction. The caller must also check its events like those of an append batch.
 pub fn transaction(request: &TransactRequest) -> Result<(), Invalid> {
-    transaction_within(request, TRANSACTION_PLAYERS_MAX, TRANSACTION_WRITES_MAX, false)
+    transaction_within(request, TRANSACTION_PLAYERS_MAX, TRANSACTION_WRITES_MAX, false)?;
+    request_bytes(request.encoded_len(), BATCH_BYTES_MAX)
 }
 
-/// Like [`transaction`], with other limits for the numbers of players and writes. `may_overflow` admits changes of
+/// Like [`transaction`], with the limits of the Redis protocol. Admits changes of
 /// [overflow families](crate::overflow), which only a node may make.
-pub fn transaction_within(
+pub fn redis_transaction(request: &TransactRequest) -> Result<(), Invalid> {
+    transaction_within(request, REDIS_TRANSACTION_PLAYERS_MAX, 2 * REDIS_TRANSACTION_PLAYERS_MAX, true)?;
+    request_bytes(request.encoded_len(), REDIS_TRANSACTION_BYTES_MAX)
+}
+
+fn transaction_within(
     request: &TransactRequest,
     players_max: usize,
     writes_max: usize,
@@ -273,7 +279,7 @@ pub fn transaction_within(
     if !request.idempotency_key.is_empty() {
         idempotency_key(&request.idempotency_key)?;
     }
-    request_bytes(request.encoded_len())
+    Ok(())
 }
 
 /// Checks the invariants that a transaction names. `conflict` names the fields if it is also marked for all invariants,
@@ -293,9 +299,9 @@ pub fn idempotency_key(value: &str) -> Result<(), Invalid> {
     text("idempotency_key", value, IDEMPOTENCY_KEY_BYTES_MAX)
 }
 
-fn request_bytes(bytes: usize) -> Result<(), Invalid> {
-    if bytes > BATCH_BYTES_MAX {
-        return Err(Invalid::TooLong { field: "the request", bytes, bytes_max: BATCH_BYTES_MAX });
+fn request_bytes(bytes: usize, bytes_max: usize) -> Result<(), Invalid> {
+    if bytes > bytes_max {
+        return Err(Invalid::TooLong { field: "the request", bytes, bytes_max });
     }
     Ok(())
 }

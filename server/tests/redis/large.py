@@ -9,6 +9,7 @@ import random
 import subprocess
 import sys
 import time
+import uuid
 
 from resp import Connection
 
@@ -120,7 +121,7 @@ def check_refusals(cluster, redis):
     try:
         redis("RENAME", BOARD, "other")
     except RuntimeError as error:
-        expect("at most 4 MiB" in str(error), str(error))
+        expect("at most 24 MiB" in str(error), str(error))
     else:
         expect(False, "a large sorted set was renamed")
     now_ms = str(time.time_ns() // 1_000_000 - 1000)
@@ -150,6 +151,34 @@ def check_other_types(redis):
     expect(sorted(scan(redis, "SSCAN", "set")) == sorted(values), "SSCAN differs")
 
 
+def check_rewrites(cluster):
+    """Commands that write a whole collection, through a follower and beside a dead node."""
+    redis = Client(cluster.nodes[0])
+    scores = {str(uuid.UUID(int=rng.getrandbits(128))): number for number in range(100_000)}
+    pairs = [word for member, score in scores.items() for word in (score, member)]
+    for start in range(0, len(pairs), 2 * BATCH):
+        redis("ZADD", "week", *pairs[start : start + 2 * BATCH])
+    jobs = [f"{number:01000}" for number in range(10_000)]
+    for start in range(0, len(jobs), BATCH):
+        redis("RPUSH", "jobs", *jobs[start : start + BATCH])
+
+    cluster.lead_all("redis", cluster.nodes[1])
+    with outage(cluster, cluster.nodes[2], compare="redis"):
+        for command, reply in (
+            (("RENAME", "week", "last-week"), "OK"),
+            (("ZUNIONSTORE", "month", 2, "last-week", "last-week"), len(scores)),
+            (("ZREMRANGEBYRANK", "last-week", 0, 49_999), 50_000),
+            (("ZREMRANGEBYRANK", "month", 0, -1001), len(scores) - 1000),
+            (("LREM", "jobs", 1, jobs.pop(5000)), 1),
+        ):
+            with timed(command[0]):
+                expect_equal(redis(*command), reply, command[0])
+    redis = Client(cluster.nodes[2])
+    expect(redis("ZRANGE", "last-week", 0, -1) == list(scores)[50_000:], "the renamed set differs")
+    expect_equal(redis("ZRANGE", "month", 0, 0, "WITHSCORES"), [list(scores)[-1000], "198000"], "the union")
+    expect(redis("LRANGE", "jobs", 0, -1) == jobs, "the list differs")
+
+
 def check_removal(cluster, redis):
     with timed("DEL"):
         expect_equal(redis("DEL", BOARD), 1, "DEL")
@@ -176,6 +205,7 @@ def main(binary, count):
         check_refusals(cluster, redis)
         check_export(cluster, scores)
         check_other_types(redis)
+        check_rewrites(cluster)
 
         repository = str(cluster.scratch / "backups")
         cluster.cli("backup", "create", "--to", repository)

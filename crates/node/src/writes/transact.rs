@@ -69,7 +69,7 @@ impl Writes {
     /// Like [`Self::transact`], for a sender that uses one idempotency key for all its requests, one at a time, and
     /// numbers them from 1. A shard then stores only its last outcome. Needs cluster version 3.
     ///
-    /// The Redis protocol is that sender, so its higher limit of players applies, and the transaction may change
+    /// The Redis protocol is that sender, so its higher limits apply, and the transaction may change
     /// [overflow families](galoo_proto::overflow).
     pub async fn transact_in_sequence(
         self: &Arc<Self>,
@@ -112,10 +112,7 @@ impl Writes {
         let game = self.dispatcher.game(&request.game).await?;
         self.local.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
         match sequence {
-            Some(_) => {
-                let players_max = galoo_proto::limits::REDIS_TRANSACTION_PLAYERS_MAX;
-                validate::transaction_within(&request, players_max, 2 * players_max, true)?;
-            }
+            Some(_) => validate::redis_transaction(&request)?,
             None => validate::transaction(&request)?,
         }
         if let Some(feature) = request.version_3_feature() {

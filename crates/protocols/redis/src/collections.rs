@@ -5,6 +5,7 @@
 
 mod algebra;
 mod arguments;
+mod draws;
 mod hash;
 mod list;
 mod pops;
@@ -49,7 +50,7 @@ const TIMED_KEYS: Keys = Keys::Range { first: 1, last: -2, step: 1 };
 /// The command table of all collection types.
 pub(crate) const COMMANDS: &[Command] = &[
     // Hashes
-    Command::write("hdel", -3, Keys::ONE, |c, args| remove(c, args, Kind::Hash)),
+    Command::write("hdel", -3, Keys::ONE, hash::hdel),
     Command::read("hexists", 3, Keys::ONE, hash::hexists),
     Command::read("hget", 3, Keys::ONE, hash::hget),
     Command::read("hgetall", 2, Keys::ONE, hash::hgetall),
@@ -103,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::write("smove", 4, Keys::TWO, set::smove),
     Command::write("spop", -2, Keys::ONE, set::spop),
     Command::read("srandmember", -2, Keys::ONE, set::srandmember),
-    Command::write("srem", -3, Keys::ONE, |c, args| remove(c, args, Kind::Set)),
+    Command::write("srem", -3, Keys::ONE, set::srem),
     Command::read("sscan", -3, Keys::ONE, |c, args| scan::scan(c, args, Kind::Set)),
     Command::read("sunion", -2, Keys::ALL, |c, args| algebra::read_set(c, args, Union)),
     Command::write("sunionstore", -3, Keys::ALL, |c, args| algebra::store_set(c, args, Union)),
@@ -154,11 +155,4 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// Evaluates `HLEN`, `LLEN`, `SCARD` or `ZCARD`.
 fn len(context: &mut Context, args: &[Bytes], kind: Kind) -> Result<Reply, Error> {
     context.collection(&args[1], kind)?.len().map(Reply::count)
-}
-
-/// Evaluates `HDEL` or `SREM`.
-fn remove(context: &mut Context, args: &[Bytes], kind: Kind) -> Result<Reply, Error> {
-    let mut collection = context.collection(&args[1], kind)?;
-    let removed = args[2..].iter().map(|name| Ok(u64::from(collection.remove(name)?.is_some())));
-    removed.sum::<Result<u64, Error>>().map(Reply::count)
 }

@@ -249,7 +249,8 @@ impl Database {
             }
             Err(Stop::Limit(error)) => return Ok(Attempt::Done(vec![error.into()])),
         };
-        let _charge = self.budget.charge(evaluated.replies.iter().map(Reply::size).sum());
+        let _charge =
+            self.budget.charge(evaluated.write_bytes + evaluated.replies.iter().map(Reply::size).sum::<usize>());
         let units = &units[..evaluated.replies.len()];
         // Boxed, so that a read has a small future.
         Box::pin(self.commit(rows, read, units, evaluated, progress, began..deadline)).await
@@ -279,7 +280,7 @@ impl Database {
         rows: RowSnapshot,
         players: BTreeSet<String>,
         units: &[Arc<Unit>],
-        Evaluated { replies, mutations, effects }: Evaluated,
+        Evaluated { replies, mutations, effects, .. }: Evaluated,
         progress: &mut Progress,
         times: std::ops::Range<Instant>,
     ) -> Result<Attempt, NodeError> {

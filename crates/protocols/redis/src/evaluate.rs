@@ -121,6 +121,8 @@ pub(crate) enum Stop {
 pub(crate) struct Evaluated {
     pub replies: Vec<Reply>,
     pub mutations: BTreeMap<String, Vec<Mutation>>,
+    /// An upper bound of the encoded size of the mutations.
+    pub write_bytes: usize,
     pub effects: Effects,
 }
 
@@ -154,13 +156,15 @@ pub(crate) fn evaluate(
                 }
                 Err(stop) => return Evaluation { result: Err(stop), players: context.take_players() },
             }
-            if !invariant_families.is_empty() && context.has_changed_any(invariant_families) {
+            if !context.end_unit() || (!invariant_families.is_empty() && context.has_changed_any(invariant_families)) {
                 break;
             }
         }
         let players = context.take_players();
         let effects = context.take_effects();
-        return Evaluation { result: Ok(Evaluated { replies, effects, mutations: context.into_mutations() }), players };
+        let write_bytes = context.write_bytes();
+        let mutations = context.into_mutations();
+        return Evaluation { result: Ok(Evaluated { replies, mutations, write_bytes, effects }), players };
     }
 }
 
@@ -186,10 +190,13 @@ mod tests {
         };
         assert_eq!(evaluated.replies.len(), 1);
         assert_eq!(evaluated.mutations.keys().collect::<Vec<_>>(), ["a", "b"]);
-        assert!(matches!(
-            evaluate(Context::empty, &[sets(&["a", "b", "c", "d"])], usize::MAX, &[]).result,
-            Err(Stop::Limit(_))
-        ));
+
+        // A large transaction has a commit of its own, and a higher limit.
+        let keys: Vec<String> = (0..24).map(|number| number.to_string()).collect();
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        let result = evaluate(Context::empty, &[sets(&keys[1..]), sets(&[])], usize::MAX, &[]).result;
+        assert!(matches!(result, Ok(evaluated) if evaluated.replies.len() == 1));
+        assert!(matches!(evaluate(Context::empty, &[sets(&keys)], usize::MAX, &[]).result, Err(Stop::Limit(_))));
     }
 
     #[test]

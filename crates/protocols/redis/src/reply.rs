@@ -233,6 +233,8 @@ impl Error {
     pub const READ_TOO_LARGE: Self = Self::fixed("ERR a command or transaction can read at most 128 MiB");
     /// The command would write more than [`WRITE_BYTES_MAX`](crate::limits::WRITE_BYTES_MAX).
     pub const WRITE_TOO_LARGE: Self = Self::fixed("ERR a command or transaction can write at most 4 MiB");
+    /// The command would write more than [`LARGE_WRITE_BYTES_MAX`](crate::limits::LARGE_WRITE_BYTES_MAX).
+    pub const LARGE_WRITE_TOO_LARGE: Self = Self::fixed("ERR a command or transaction can write at most 24 MiB");
     /// The command would use more than [`PLAYERS_MAX`](crate::limits::PLAYERS_MAX) rows.
     pub const TOO_MANY_KEYS: Self = Self::fixed(
         "ERR a command, script or transaction can use at most 10000 keys; keys with the same {tag} count as one",

@@ -1,7 +1,7 @@
 //! Lua scripts: `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
 //!
 //! A script is an ordinary command whose handler runs further commands on the same [`Context`]. It is therefore atomic,
-//! and may be evaluated several times. `docs/reference/redis-scripts.md` is the manual.
+//! and may be evaluated several times. `docs/reference/redis.md` is the manual.
 //!
 //! | module | job |
 //! |---|---|

@@ -35,12 +35,12 @@ use self::{
 use crate::{
     command::Command,
     database::{SMALL_BYTES_MAX, Services},
-    limits::{PLAYERS_MAX, PUBLISHED_BYTES_MAX, WRITE_BYTES_MAX},
+    limits::{LARGE_WRITE_BYTES_MAX, PLAYERS_MAX, PUBLISHED_BYTES_MAX, WRITE_BYTES_MAX},
     reply::{Error, Reply},
 };
 
-/// More cells than fit in one commit.
-const COMMIT_CELLS_MAX: u64 = 100_000;
+/// A lower bound of the size that the change of a cell adds to a commit.
+const CELL_CHANGE_BYTES_MIN: usize = 40;
 /// The approximate stored size of a header, without its key.
 const KEY_OVERHEAD_BYTES: usize = 64;
 /// The most pages of an empty collection that are deleted one by one.
@@ -112,6 +112,8 @@ pub(crate) struct Context {
     command: u64,
     undo: Vec<(usize, Undo)>,
     write_bytes: usize,
+    /// Whether the changes may exceed [`WRITE_BYTES_MAX`].
+    may_write_much: bool,
     /// An upper bound of the number of cells that the commands add to public families.
     public_cells: u64,
     is_full: bool,
@@ -140,6 +142,7 @@ impl Context {
             command: 1,
             undo: Vec::new(),
             write_bytes: 0,
+            may_write_much: environment.is_version_4 && read_bytes_max > SMALL_BYTES_MAX,
             public_cells: 0,
             is_full: false,
             aborted: None,
@@ -168,6 +171,11 @@ impl Context {
 
     pub fn select(&mut self, database: u8) {
         self.database = database;
+    }
+
+    /// Returns whether every node can read the formats of cluster version 4.
+    pub fn is_version_4(&self) -> bool {
+        self.is_version_4
     }
 
     /// Fails unless every node can read what `feature` stores.
@@ -250,8 +258,11 @@ impl Context {
     fn delete_empty(&mut self, index: usize) -> Result<(), Error> {
         let Some(kind) = self.header(index).map(Header::kind) else { return Ok(()) };
         let pages = match kind {
-            Kind::SortedSet | Kind::Stream => self.cells(index, kind, layout::PAGE_RANGE, DELETED_PAGES_MAX + 1)?,
-            Kind::String | Kind::Hash | Kind::List | Kind::Set => Vec::new(),
+            Kind::Set if self.header(index).is_some_and(|header| header.numbers.is_empty()) => Vec::new(),
+            Kind::Set | Kind::SortedSet | Kind::Stream => {
+                self.cells(index, kind, layout::PAGE_RANGE, DELETED_PAGES_MAX + 1)?
+            }
+            Kind::String | Kind::Hash | Kind::List => Vec::new(),
         };
         if self.has_overflow(index) || pages.len() > DELETED_PAGES_MAX {
             return self.delete_at(index);
@@ -267,7 +278,7 @@ impl Context {
     pub fn exceeded_limit(&self) -> Option<Error> {
         (self.source.is_exhausted.then_some(Error::READ_TOO_LARGE))
             .or((self.source.players.len() > PLAYERS_MAX).then_some(Error::TOO_MANY_KEYS))
-            .or(self.is_full.then_some(Error::WRITE_TOO_LARGE))
+            .or(self.is_full.then(|| self.write_limit().1))
             .or(self.aborted.clone().map(|text| Error::Command(text.into())))
     }
 
@@ -288,6 +299,17 @@ impl Context {
             .map(|(name, _)| (name[0], Bytes::copy_from_slice(&name[1..])))
             .collect();
         Effects { messages: std::mem::take(&mut self.messages), ready_keys }
+    }
+
+    /// Ends a command or transaction. Returns whether another one may share its commit, which then has the usual limit.
+    pub fn end_unit(&mut self) -> bool {
+        self.may_write_much = false;
+        !self.has_changes() || self.write_bytes + self.source.players_bytes <= WRITE_BYTES_MAX
+    }
+
+    /// Returns an upper bound of the encoded size of the changes.
+    pub fn write_bytes(&self) -> usize {
+        self.write_bytes
     }
 
     /// Returns whether a command has changed a key.
@@ -415,14 +437,16 @@ impl Context {
                 }
             }
             Kind::List | Kind::Set | Kind::SortedSet | Kind::Stream => {
-                for range in [layout::element_range(false), layout::PAGE_RANGE] {
+                // The pages and numbers of a set are its random draws, which a copy must not repeat.
+                let has_pages = kind != Kind::Set;
+                for range in [layout::element_range(false)].into_iter().chain(has_pages.then_some(layout::PAGE_RANGE)) {
                     for (qualifier, value) in self.cells(source, kind, range, usize::MAX)? {
                         self.set_cell(target, kind, qualifier, Some(value))?;
                     }
                 }
                 let copied = self.header_mut(target, kind);
                 copied.len = header.len;
-                copied.numbers.clone_from(&header.numbers);
+                copied.numbers = if has_pages { header.numbers } else { Vec::new() };
             }
         }
         self.header_mut(target, kind).expires_ms = header.expires_ms;
@@ -520,16 +544,28 @@ impl Context {
         result
     }
 
+    /// Returns the most bytes that the commands may write, and the error beyond that.
+    fn write_limit(&self) -> (usize, Error) {
+        if self.may_write_much {
+            (LARGE_WRITE_BYTES_MAX, Error::LARGE_WRITE_TOO_LARGE)
+        } else {
+            (WRITE_BYTES_MAX, Error::WRITE_TOO_LARGE)
+        }
+    }
+
     fn check_write_bytes(&mut self) -> Result<(), Error> {
-        let is_full = self.has_changes() && self.write_bytes + self.source.players_bytes > WRITE_BYTES_MAX;
-        self.is_full |= is_full;
-        if is_full { Err(Error::WRITE_TOO_LARGE) } else { Ok(()) }
+        if self.has_changes() { self.check_fits(self.write_bytes + self.source.players_bytes) } else { Ok(()) }
     }
 
     /// Fails like [`Self::check_write_bytes`] if changing `count` cells cannot fit, before the command reads them.
     fn check_cell_count(&mut self, count: u64) -> Result<(), Error> {
-        self.is_full |= count > COMMIT_CELLS_MAX;
-        if count > COMMIT_CELLS_MAX { Err(Error::WRITE_TOO_LARGE) } else { Ok(()) }
+        self.check_fits(count as usize * CELL_CHANGE_BYTES_MIN)
+    }
+
+    fn check_fits(&mut self, bytes: usize) -> Result<(), Error> {
+        let (bytes_max, error) = self.write_limit();
+        self.is_full |= bytes > bytes_max;
+        if bytes > bytes_max { Err(error) } else { Ok(()) }
     }
 
     /// Deletes the content of a key. A string owns only one cell of its family.
@@ -566,8 +602,8 @@ impl Context {
             self.set_public_cell(index, kind, qualifier, value)?;
             return self.check_write_bytes();
         }
-        if value.is_some() {
-            self.start_overflow_if_due(index, kind)?;
+        if let Some(value) = &value {
+            self.start_overflow_if_due(index, kind, value.len())?;
         }
         if self.has_overflow(index) {
             self.set_overflow_cell(index, kind, qualifier, value)?;
@@ -636,6 +672,10 @@ impl Context {
         )
     }
 
+    pub fn read_bytes_left(&self) -> usize {
+        self.source.bytes_left
+    }
+
     /// Runs a command of the table, such as `&["HSET", "k", "f", "v"]`. Errors are returned as [`Reply::Error`].
     pub fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
         let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
@@ -676,6 +716,7 @@ mod tests {
     #[test]
     fn the_changes_fit_in_one_request() {
         let mut context = Context::empty();
+        assert!(context.end_unit());
         let mut count = 0;
         while context.call(&["SET", &format!("{{t}}{count:0500}"), "-9000000000000000000", "PX", "99999"]) == Reply::OK
         {

@@ -1,4 +1,4 @@
-//! The commands on streams and their consumer groups. `docs/reference/redis-streams.md` is the manual.
+//! The commands on streams and their consumer groups. `docs/reference/redis.md` is the manual.
 //!
 //! A [`stream`] consists of several [`tree`]s in the pages of one collection. Replies, error texts and the order in
 //! which arguments and types are checked are those of Redis 7.2. The counters `entries-read` and `lag` follow Redis 8,

@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes};
 use futures::StreamExt;
 use galoo_proto::{
     NodeId,
-    limits::GRPC_MESSAGE_BYTES_MAX,
+    limits::PEER_MESSAGE_BYTES_MAX,
     peer::{Caller, RaftBatch, Welcome},
 };
 use prost::Message;
@@ -55,12 +55,8 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
     frame.into()
 }
 
-/// Maximum frame size: a full batch of messages plus one command. A command is at most twice the size of a request,
-/// because it repeats the property names of its events.
-const FRAME_BYTES_MAX: usize = 4 * GRPC_MESSAGE_BYTES_MAX;
-
 fn codec() -> LengthDelimitedCodec {
-    LengthDelimitedCodec::builder().length_field_length(HEAD_BYTES).max_frame_length(FRAME_BYTES_MAX).new_codec()
+    LengthDelimitedCodec::builder().length_field_length(HEAD_BYTES).max_frame_length(PEER_MESSAGE_BYTES_MAX).new_codec()
 }
 
 type Frames<S> = FramedRead<S, LengthDelimitedCodec>;

@@ -18,7 +18,7 @@ use galoo_proto::peer::{FindEventsRequest, PropertyIndexProgressRequest, Propert
 use galoo_proto::{
     NodeId, ShardId,
     data::{ScanResponse, data_client::DataClient},
-    limits::GRPC_MESSAGE_BYTES_MAX,
+    limits::{GRPC_MESSAGE_BYTES_MAX, PEER_MESSAGE_BYTES_MAX},
     peer::{
         CloseCutRequest, FoldEventsRequest, FoldedCells, FreezeStateRequest, GetRowsRequest, GetRowsResponse, LastSeqs,
         MarkRequest, MarkResponse, MergeReadyRequest, NotDone, OpenCutRequest, OpenCutResponse, ProbeRequest,
@@ -326,7 +326,7 @@ impl Peer {
         call: impl AsyncFnOnce(&mut PeerClient<Channel>, Request<T>) -> Result<Response<R>, Status>,
     ) -> Result<R, Status> {
         let channel = self.channel().map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut client = PeerClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        let mut client = PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let wait_max = self.extend_timeout(wait_max);
         let _span = Span::begin(Phase::Forwarding);
         let response = tokio::time::timeout(wait_max, call(&mut client, self.request(message))).await;
@@ -528,8 +528,8 @@ impl Peer {
     async fn command_stream(&self, channel: Channel, commands: &mut mpsc::UnboundedReceiver<Forward>) -> Status {
         let (sender, requests) = mpsc::channel(STREAM_AHEAD_MAX);
         let mut client = PeerClient::new(channel)
-            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let call = client.propose(self.stated.request(self.id, ReceiverStream::new(requests)));
         let mut responses = match call.await {
             Ok(responses) => responses.into_inner(),

@@ -7,7 +7,7 @@ use galoo_consensus::{GroupId, wire};
 use galoo_proto::peer::{FindEventsRequest, LinkChunk, PropertyIndexProgressRequest, PropertyIndexProgressResponse};
 use galoo_proto::{
     ShardId,
-    limits::GRPC_MESSAGE_BYTES_MAX,
+    limits::PEER_MESSAGE_BYTES_MAX,
     peer::{
         AdmitRequest, AdmitResponse, ChecksumReplicaRequest, CloseCutRequest, CloseCutResponse, FoldEventsRequest,
         FoldEventsResponse, FreezeStateRequest, FreezeStateResponse, GetRowsRequest, GetRowsResponse, IdentifyRequest,
@@ -41,8 +41,8 @@ use crate::{
 /// Returns the gRPC service that other nodes of the cluster call.
 pub fn peer_service(node_handle: Arc<NodeHandle>) -> PeerServer<impl Peer> {
     PeerServer::new(PeerService(node_handle))
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }
 
 struct PeerService(Arc<NodeHandle>);

@@ -61,6 +61,12 @@ pub(super) fn hvals(context: &mut Context, args: &[Bytes]) -> Result<Reply, Erro
     Ok(Reply::bulks(fields(context, &args[1])?.into_iter().map(|(_, value)| value)))
 }
 
+pub(super) fn hdel(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error> {
+    let mut hash = context.collection(&args[1], Kind::Hash)?;
+    let removed = args[2..].iter().map(|name| Ok(u64::from(hash.remove(name)?.is_some())));
+    removed.sum::<Result<u64, Error>>().map(Reply::count)
+}
+
 pub(super) fn hexists(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error> {
     Ok(Reply::flag(value(context, args)?.is_some()))
 }

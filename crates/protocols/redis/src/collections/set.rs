@@ -4,10 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{
-    arguments::non_negative,
-    sample::{self, Sample},
-};
+use super::{arguments::non_negative, draws, sample::Sample};
 use crate::{
     reply::{Error, Reply},
     store::{Context, Kind},
@@ -21,7 +18,32 @@ fn members(context: &mut Context, key: &[u8]) -> Result<Vec<Bytes>, Error> {
 /// Adds members, and returns how many are new. Adding an existing member is not a write.
 pub(super) fn add(context: &mut Context, key: &[u8], members: &[Bytes]) -> Result<u64, Error> {
     let mut set = context.collection(key, Kind::Set)?;
-    members.iter().map(|member| Ok(u64::from(set.get(member)?.is_none() && set.put(member, Bytes::new())?))).sum()
+    let mut added = 0;
+    for member in members {
+        if set.get(member)?.is_none() {
+            set.put(member, Bytes::new())?;
+            draws::add(&mut set, member)?;
+            added += 1;
+        }
+    }
+    Ok(added)
+}
+
+/// Removes members, and returns how many existed.
+fn remove(context: &mut Context, key: &[u8], members: &[Bytes]) -> Result<u64, Error> {
+    let mut set = context.collection(key, Kind::Set)?;
+    let mut removed = 0;
+    for member in members {
+        removed += u64::from(set.remove(member)?.is_some());
+    }
+    if removed > 0 {
+        draws::discard(&mut set);
+    }
+    Ok(removed)
+}
+
+pub(super) fn srem(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error> {
+    remove(context, &args[1], &args[2..]).map(Reply::count)
 }
 
 pub(super) fn sadd(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error> {
@@ -48,10 +70,9 @@ pub(super) fn smove(context: &mut Context, args: &[Bytes]) -> Result<Reply, Erro
         return Ok(Reply::flag(false));
     }
     context.collection(destination, Kind::Set)?;
-    let mut set = context.collection(source, Kind::Set)?;
-    let is_member = set.get(&args[3])?.is_some();
+    let is_member = context.collection(source, Kind::Set)?.get(&args[3])?.is_some();
     if is_member && source != destination {
-        set.remove(&args[3])?;
+        remove(context, source, &args[3..])?;
         add(context, destination, &args[3..])?;
     }
     Ok(Reply::flag(is_member))
@@ -63,15 +84,9 @@ pub(super) fn spop(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error
         [count] => Some(non_negative(count, Error::NOT_POSITIVE)?),
         _ => return Err(Error::SYNTAX),
     };
-    let members = members(context, &args[1])?;
-    let chosen = sample::distinct(members.len(), count.unwrap_or(1));
+    let may_draw_ahead = context.is_version_4();
     let mut set = context.collection(&args[1], Kind::Set)?;
-    if chosen.len() == members.len() {
-        set.clear();
-    } else {
-        chosen.iter().try_for_each(|index| set.remove(&members[*index]).map(drop))?;
-    }
-    let mut popped = chosen.into_iter().map(|index| Reply::Bulk(members[index].clone()));
+    let mut popped = draws::pop(&mut set, count.unwrap_or(1), may_draw_ahead)?.into_iter().map(Reply::Bulk);
     Ok(if count.is_some() { Reply::Set(popped.collect()) } else { popped.next().unwrap_or(Reply::Null) })
 }
 

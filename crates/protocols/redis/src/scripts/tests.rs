@@ -172,8 +172,8 @@ fn no_script_can_catch_a_limit() {
 #[test]
 fn no_script_can_catch_a_limit_of_the_store() {
     let mut context = Context::empty();
-    let code = "local value = ('x'):rep(2^20) for i = 1, 5 do pcall(redis.pcall, 'set', i, value) end return 1";
-    assert_eq!(context.call(&["EVAL", code, "0"]), Reply::from(Error::WRITE_TOO_LARGE));
+    let code = "local value = ('x'):rep(2^20) for i = 1, 25 do pcall(redis.pcall, 'set', i, value) end return 1";
+    assert_eq!(context.call(&["EVAL", code, "0"]), Reply::from(Error::LARGE_WRITE_TOO_LARGE));
     assert!(context.exceeded_limit().is_some());
 }
 

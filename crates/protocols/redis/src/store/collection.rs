@@ -23,7 +23,7 @@ type Elements = Vec<(Bytes, Bytes)>;
 /// All keys of a player together hold at most 100,000 elements and pages, and 16 MiB, besides those that
 /// [overflow](super::overflow). A collection has at most [`LEN_MAX`] elements. A name and its value together have at
 /// most 1 MiB, and so has a page. A field of a hash has at most 1 KiB.
-/// One command writes at most 4 MiB. The store enforces these limits.
+/// The store enforces these limits, and that of a commit.
 pub(crate) struct Collection<'a> {
     pub(super) context: &'a mut Context,
     pub(super) key: usize,
@@ -152,7 +152,7 @@ impl Collection<'_> {
         self.context.check_cell_count(count)
     }
 
-    /// Returns an auxiliary page. Pages are not elements. Only sorted sets and streams have them.
+    /// Returns an auxiliary page. Pages are not elements. Only sets, sorted sets and streams have them.
     pub fn page(&mut self, id: u64) -> Result<Option<Bytes>, Error> {
         self.context.cell(self.key, self.kind, &layout::page_qualifier(id))
     }

@@ -26,7 +26,7 @@ use super::{
     layout::{self, CORRUPT, Header},
     overlay::next_qualifier,
 };
-use crate::reply::Error;
+use crate::{limits::WRITE_BYTES_MAX, reply::Error};
 
 /// The qualifier of the cell that every overflow family has.
 pub(super) const MARKER: &str = "m";
@@ -78,10 +78,16 @@ impl Context {
         if is_field { to_overflow(kind, &format!("e{qualifier}")) } else { to_overflow(kind, qualifier) }
     }
 
-    /// Gives a private key an overflow family if its row is half full.
-    pub(super) fn start_overflow_if_due(&mut self, index: usize, kind: Kind) -> Result<(), Error> {
+    /// Gives a private key an overflow family before it gains `added_bytes`, if its row is half full, or if this commit
+    /// alone could fill the other half.
+    pub(super) fn start_overflow_if_due(&mut self, index: usize, kind: Kind, added_bytes: usize) -> Result<(), Error> {
         let may_start = if kind == Kind::String { self.is_version_4 } else { self.is_version_3 };
-        if may_start && !self.has_overflow(index) && self.source.is_half_full(&self.entries[index].private.player)? {
+        let entry = &self.entries[index];
+        let is_commit_large = self.may_write_much && self.write_bytes + added_bytes > WRITE_BYTES_MAX;
+        if may_start
+            && !self.has_overflow(index)
+            && (is_commit_large || self.source.is_half_full(&entry.private.player)?)
+        {
             self.start_overflow(index, kind);
         }
         Ok(())

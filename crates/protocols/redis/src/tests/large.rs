@@ -142,3 +142,25 @@ async fn a_trim_to_the_top_writes_only_the_remaining_members() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_rewrites_a_collection_may_exceed_a_request() {
+    with_node(async |fixture| {
+        let mut client = fixture.client(0).await;
+        let name = |number: u32| format!("{number:0200}");
+        for first in (0..12_000).step_by(250) {
+            let pairs: String = (first..first + 250).map(|number| format!(" {number} {}", name(number))).collect();
+            client.check(&format!("ZADD board{pairs} => :250")).await;
+        }
+        client.check("RENAME board old => +OK\nZUNIONSTORE sum 2 old old => :12000\nEXISTS board => :0").await;
+        client.check(&format!("ZRANK old {0} => :11000\nZSCORE sum {0} => 22000", name(11_000))).await;
+
+        // Half of these jobs move when the one in the middle is removed.
+        let job = |number: u32| format!("{number:020000}");
+        for number in 0..500 {
+            client.check(&format!("RPUSH jobs {} => :{}", job(number), number + 1)).await;
+        }
+        client.check(&format!("LREM jobs 1 {} => :1\nLPOS jobs {} => :250", job(250), job(251))).await;
+    })
+    .await;
+}

@@ -114,4 +114,17 @@ async function backlog({ queue }) {
 }
 
 for (const test of [eachJobOnce, delays, retries, priorities, jobEvents, flows, backlog]) await withQueue(test);
+
+// One script pauses the queue, and one deletes all its jobs. Only keys with a tag can be so many.
+const tagged = strict(new Queue(`${prefix}-drained`, { ...on(0), prefix: "{jobs}" }));
+for (const _ of range(10)) await tagged.addBulk(range(1000).map((data) => ({ name: "mail", data })));
+await tagged.pause();
+await tagged.resume();
+assert.equal(await tagged.getWaitingCount(), 10_000);
+await tagged.drain();
+assert.equal(await tagged.getWaitingCount(), 0);
+await tagged.obliterate();
+assert.deepEqual(await connections[1].keys(`{jobs}:${prefix}-drained:*`), []);
+await tagged.close();
+
 await Promise.all(connections.map((connection) => connection.quit()));
