@@ -324,6 +324,11 @@ impl ApplyBatch {
         matches!(self.rows.get(&self.batch, family, key), Some(None))
     }
 
+    /// Returns whether an earlier command in this batch set or unset the row.
+    pub(crate) fn is_changed(&self, family: Family, key: &[u8]) -> bool {
+        self.rows.get(&self.batch, family, key).is_some()
+    }
+
     /// Returns the rows in `range` that were written with [`ApplyBatch::set`], in arbitrary order.
     pub(crate) fn set_rows(
         &self,

@@ -30,7 +30,7 @@ use crate::{
     Result,
     cell::{CurrentCell, Header, NEVER, PastVersion, Version},
     columns::value_kind,
-    engine::Family,
+    engine::{Direction, Family},
     key::{self, CellKey, Selection},
     leaderboard::entry::{Score, Standing},
     properties::Kinds,
@@ -39,6 +39,9 @@ use crate::{
 
 /// The most cells of a write that are looked up together.
 const PREFETCH_CELLS_MAX: usize = 16;
+/// The average number of cells that a write recounts, if it [need not](ApplyBatch::may_skip_recount). Replicas must
+/// agree on it.
+const RECOUNTED_CELLS_PER_WRITE: u32 = 128;
 
 /// The working copy of a cell during the evaluation of a command.
 #[derive(Default)]
@@ -372,7 +375,11 @@ impl ApplyBatch {
         let first_of_row = write.preconditions.iter().position(is_of_row);
         for (index, condition) in write.preconditions.iter().enumerate() {
             if first_of_row == Some(index) {
-                (header, row_versions) = self.row_versions(player, header)?;
+                (header, row_versions) = if self.may_skip_recount(write, header)? {
+                    (header, RowVersions { current: header.version.0, last_write: header.version.0 })
+                } else {
+                    self.row_versions(player, header)?
+                };
             }
             if let Some(conflict) = self.check_precondition(&mut drafts, player, row_versions, condition)? {
                 return Ok(Err(conflict_rejection(Reason::PreconditionFailed, index, conflict)));
@@ -549,6 +556,36 @@ impl ApplyBatch {
         write.events.iter().for_each(|event| self.store(event));
         self.finish_job_rows(write)?;
         Ok(values)
+    }
+
+    /// Returns whether the preconditions on a wide row can be checked although some of its counted cells have expired.
+    ///
+    /// Only the row's version depends on their number. A sample of the writes still recounts, so that the header stays
+    /// close to the truth at a bounded average cost.
+    fn may_skip_recount(&self, write: &PlayerWrite, header: Header) -> Result<bool> {
+        let mut of_row = write.preconditions.iter().filter(|condition| is_of_row(condition));
+        let is_sampled = || {
+            let period = u64::from(header.cells / RECOUNTED_CELLS_PER_WRITE + 1);
+            xxh3_64(&self.hlc.0.to_be_bytes()).is_multiple_of(period)
+        };
+        if self.format < 13
+            || header.expires_first > self.hlc
+            || !of_row.all(|condition| matches!(condition.test, Some(Test::LastWrite(_) | Test::Exists(_))))
+            || is_sampled()
+        {
+            return Ok(false);
+        }
+
+        // Replicas differ in where their batches end, so the changes of this batch count like stored rows.
+        let range = key::cells(self.keyspace, &write.player_id, &Selection::Row);
+        let is_live = |row: &[u8]| CurrentCell::expiry_of(row).map(|expires| expires > self.hlc);
+        let mut rows = self.engine.rows(Family::Cells, &range.start..&range.end, Direction::Forward)?;
+        while let Some((cell, row)) = rows.next()? {
+            if is_live(row)? && !self.is_changed(Family::Cells, cell) {
+                return Ok(true);
+            }
+        }
+        self.set_rows(Family::Cells, &range).try_fold(false, |found, (_, row)| Ok(found || is_live(row)?))
     }
 
     /// Recounts a row for a precondition on it. Returns the new header and the row's versions.

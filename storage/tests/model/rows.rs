@@ -1,11 +1,18 @@
 //! The size limit of a player's row, and the compaction of rows with many deleted cells.
 
+use std::ops::Range;
+
 use galoo_proto::{
     command::{MoveGcTime, rejection::Reason},
+    index::{self, Index, Indexes},
     limits::{CELL_BYTES_MAX, CELLS_READ_BYTES_MAX, ROW_BYTES_MAX},
-    value::ListAppend,
+    value::{ListAppend, Precondition, precondition::Test},
 };
-use galoo_storage::{engine::Family, view::SparseRanges};
+use galoo_storage::{
+    engine::Family,
+    index::{maintenance::Planner, query as index_query},
+    view::SparseRanges,
+};
 
 use super::{state::dead_rows, *};
 
@@ -131,7 +138,6 @@ fn visited_keys(work: impl FnOnce()) -> u64 {
 /// Returns the keys that are visited to read the head of a queue, and to write under a precondition on its row. `dead`
 /// cells precede the head, and maintenance has served the reports of earlier reads.
 fn cost_of_queue(dead: usize, has_expired: bool) -> [u64; 2] {
-    use galoo_proto::value::{Precondition, precondition::Test};
     use galoo_storage::{
         engine::Direction,
         view::{CellQuery, PageBounds},
@@ -139,27 +145,14 @@ fn cost_of_queue(dead: usize, has_expired: bool) -> [u64; 2] {
 
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), open_rocks(dir.path()), None);
-    let mutate = |cells: std::ops::Range<usize>, change: Change, ttl_ms, preconditions| {
-        let cell = |number: usize| Mutation {
-            family: "queue".to_owned(),
-            qualifier: format!("{number:06}"),
-            change: Some(change.clone()),
-            ttl_ms,
-            ..Mutation::default()
-        };
-        let range = Some(TokenRange::FULL.into());
-        let player_id = "p0".to_owned();
-        let mutations = cells.map(cell).collect();
-        Body::Mutate(MutatePlayer { range, player_id, mutations, preconditions, ..MutatePlayer::default() })
-    };
-    world.apply(mutate(dead..dead + 10, Change::Put(int(1)), None, Vec::new()));
+    world.apply(change_queue(dead..dead + 10, Change::Put(int(1)), None, Vec::new()));
     for first in (0..dead).step_by(500) {
-        world.apply(mutate(first..first + 500, Change::Put(int(1)), has_expired.then_some(1), Vec::new()));
+        world.apply(change_queue(first..first + 500, Change::Put(int(1)), has_expired.then_some(1), Vec::new()));
         if !has_expired {
-            world.apply(mutate(first..first + 500, Change::Delete(Null::Null.into()), None, Vec::new()));
+            world.apply(change_queue(first..first + 500, Change::Delete(Null::Null.into()), None, Vec::new()));
         }
     }
-    world.apply(mutate(dead..dead + 1, Change::Put(int(2)), None, Vec::new()));
+    world.apply(change_queue(dead..dead + 1, Change::Put(int(2)), None, Vec::new()));
 
     let sparse = Arc::<SparseRanges>::default();
     let page = PageBounds { after: None, direction: Direction::Forward, cells_max: 1, bytes_max: usize::MAX };
@@ -174,15 +167,12 @@ fn cost_of_queue(dead: usize, has_expired: bool) -> [u64; 2] {
         }
         head(&world, None);
     }
-    while let Some((family, range)) = world.engine.take_sparse_range() {
-        world.engine.compact(family, Some(&range.start..&range.end)).expect("compacts");
-    }
+    compact_reported_ranges(&world);
     assert_eq!(head(&world, Some(Hlc::from_millis(1_001))), "000000", "the history is kept");
 
     let read = visited_keys(|| assert_eq!(head(&world, None), format!("{dead:06}")));
-    world.apply(mutate(dead + 10..dead + 11, Change::Put(int(1)), Some(1), Vec::new()));
-    let exists = vec![Precondition { test: Some(Test::Exists(Null::Null.into())), ..Precondition::default() }];
-    [read, visited_keys(|| drop(world.apply(mutate(dead..dead + 1, Change::Put(int(3)), None, exists))))]
+    world.apply(change_queue(dead + 10..dead + 11, Change::Put(int(1)), Some(1), Vec::new()));
+    [read, visited_keys(|| drop(world.apply(change_queue(dead..dead + 1, Change::Put(int(3)), None, row_exists()))))]
 }
 
 #[test]
@@ -191,6 +181,82 @@ fn the_cost_of_a_queue_does_not_grow_with_its_dead_cells() {
         let [few, many] = [2_000, 20_000].map(|dead| cost_of_queue(dead, has_expired));
         assert!(few == many && few.iter().all(|keys| (1..50).contains(keys)), "{few:?} and {many:?}");
     }
+}
+
+/// Changes the cells with `numbers` in the family `queue` of the player `p0`.
+fn change_queue(numbers: Range<usize>, change: Change, ttl_ms: Option<u64>, preconditions: Vec<Precondition>) -> Body {
+    let cell = |number: usize| Mutation {
+        family: "queue".to_owned(),
+        qualifier: format!("{number:06}"),
+        change: Some(change.clone()),
+        ttl_ms,
+        ..Mutation::default()
+    };
+    let range = Some(TokenRange::FULL.into());
+    let mutations = numbers.map(cell).collect();
+    Body::Mutate(MutatePlayer { range, player_id: "p0".to_owned(), mutations, preconditions, ..Default::default() })
+}
+
+fn row_exists() -> Vec<Precondition> {
+    vec![Precondition { test: Some(Test::Exists(Null::Null.into())), ..Precondition::default() }]
+}
+
+fn compact_reported_ranges(world: &World) {
+    while let Some((family, range)) = world.engine.take_sparse_range() {
+        world.engine.compact(family, Some(&range.start..&range.end)).expect("compacts");
+    }
+}
+
+#[test]
+fn the_cost_of_an_index_does_not_grow_with_its_dead_entries() {
+    let cost = |dead: usize, has_expired: bool| {
+        let dir = tempfile::tempdir().expect("directory");
+        let mut world = World::new(dir.path(), open_rocks(dir.path()), None);
+        let columns = vec![index::Column { family: "queue".to_owned(), ..index::Column::default() }];
+        let index = Index { id: 1, name: "by_value".to_owned(), columns, ..Index::default() };
+        world.apply(Body::DeclareIndexes(Indexes { indexes: vec![index.clone()], revision: 1 }));
+        for first in (0..dead).step_by(500) {
+            world.apply(change_queue(first..first + 500, Change::Put(int(1)), has_expired.then_some(1), Vec::new()));
+            if !has_expired {
+                world.apply(change_queue(first..first + 500, Change::Delete(Null::Null.into()), None, Vec::new()));
+            }
+        }
+        world.apply(change_queue(dead..dead + 10, Change::Put(int(2)), None, Vec::new()));
+
+        // The node's background work removes expired entries, and compacts the ranges that reads have reported.
+        for step in Planner::default().plan(&world.view(), usize::MAX).expect("plans").steps {
+            world.apply(Body::MaintainIndex(step));
+        }
+        let selection = index_query::Selection::new(&index, &Default::default()).expect("is valid");
+        let head = || selection.locations(&[world.view()], 1).expect("reads").remove(0).qualifier;
+        head();
+        compact_reported_ranges(&world);
+        visited_keys(|| assert_eq!(head(), format!("{dead:06}")))
+    };
+    for has_expired in [false, true] {
+        let [few, many] = [2_000, 20_000].map(|dead| cost(dead, has_expired));
+        assert!(few == many && many < 50, "{few} and {many}");
+    }
+}
+
+#[test]
+fn few_writes_recount_a_wide_row_whose_cells_keep_expiring() {
+    const CELLS: usize = 20_000;
+    const WRITES: usize = 1_000;
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), open_rocks(dir.path()), None);
+    for first in (0..CELLS).step_by(500) {
+        world.apply(change_queue(first..first + 500, Change::Put(int(1)), None, Vec::new()));
+    }
+    let visited = visited_keys(|| {
+        for _ in 0..WRITES {
+            let outcome = world.apply(change_queue(0..1, Change::Put(int(2)), Some(1), row_exists()));
+            assert!(matches!(outcome.result, Some(outcome::Result::Mutated(_))), "{outcome:?}");
+        }
+    });
+    assert!(visited < (WRITES * CELLS / 25) as u64, "{visited} keys");
+    // Each write adds its cell to the count again, until the next recount.
+    assert!(world.view().occupancy("p0").expect("reads").0 < (CELLS + WRITES - 10) as u64);
 }
 
 #[test]
