@@ -136,8 +136,7 @@ impl ApplyBatch {
             return Ok(rejected(Reason::TooManySources, ACTIVE_JOBS_MAX as u64, detail));
         }
         if !job.is_anonymous && named >= NAMED_JOBS_MAX {
-            let detail =
-                format!("the game already has {NAMED_JOBS_MAX} named jobs; remove old ones with DROP RowKind::Job");
+            let detail = format!("the game already has {NAMED_JOBS_MAX} named jobs; remove old ones with DROP JOB");
             return Ok(rejected(Reason::TooManySources, NAMED_JOBS_MAX as u64, detail));
         }
 
