@@ -12,6 +12,9 @@ use crate::{
 
 /// The names of the tables that every game has.
 pub const BUILT_IN_TABLES: [&str; 4] = ["events", "state", "state_versions", "players"];
+/// The table `state` with the kind and the expiry of each cell. The name is not reserved, so the game's own tables and
+/// views take precedence.
+pub const STATE_CELLS_TABLE: &str = "state_cells";
 
 /// Returns the start of an id up to and including its first colon, if a kind could have that prefix.
 ///

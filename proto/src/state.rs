@@ -24,6 +24,19 @@ impl Value {
     }
 }
 
+/// Returns the name of a value's kind in SQL.
+pub fn kind_name(kind: &Kind) -> &'static str {
+    match kind {
+        Kind::Null(_) => "null",
+        Kind::Bool(_) => "bool",
+        Kind::Int(_) => "int",
+        Kind::Float(_) => "float",
+        Kind::String(_) => "string",
+        Kind::Bytes(_) => "bytes",
+        Kind::Json(_) => "json",
+    }
+}
+
 /// Returns the [summand](Mutation::summand) with which a `sum` leaderboard follows the change of a number.
 #[expect(clippy::cast_precision_loss, reason = "a sum that has a float is a float")]
 pub fn summand(old: Option<&Kind>, new: Option<&Kind>) -> Option<f64> {

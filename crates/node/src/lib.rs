@@ -79,7 +79,7 @@ pub use self::{
         job::{
             GameJobs,
             duties::{JobDuty, JobWatch},
-            rows::{JobPage, RowOutcome},
+            rows::{JobPage, PreviewedClaims, RowOutcome},
         },
         large_table::writes::PartLease,
         rollup::{

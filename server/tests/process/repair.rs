@@ -132,6 +132,16 @@ fn a_rollback_keeps_a_score_of_an_earlier_period_out_of_the_current_one() {
 }
 
 #[test]
+fn sql_reads_sets_and_copies_the_kind_and_the_expiry_of_cells() {
+    run_state("cells_in_sql");
+}
+
+#[test]
+fn dry_runs_predict_violations_of_unique_indexes() {
+    run_state("dry_runs");
+}
+
+#[test]
 fn a_compaction_returns_the_space_of_deleted_state() {
     run_state("space");
 }

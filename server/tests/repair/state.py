@@ -18,7 +18,7 @@ from galoo_nodes.sql import Session
 TEXTS = ["", "7", "true", "null", "a\0b", "line\nbreak", 'é"\\', "\\x00", "{}", "🎲"]
 
 
-def any_value(rng):
+def any_value(rng, texts):
     return rng.choice(
         [
             None,
@@ -27,23 +27,23 @@ def any_value(rng):
             float(rng.randint(0, 9)),
             rng.uniform(-1, 1) * 10.0 ** rng.randint(-300, 300),
             {"$float": rng.choice(["NaN", "Infinity", "-Infinity"])},
-            rng.choice(TEXTS),
+            rng.choice(texts),
             {"$bytes": base64.b64encode(rng.randbytes(rng.randint(0, 9))).decode()},
             {"$json": rng.choice([None, 7, "a", {"$bytes": "AA=="}])},
-            [1, {"a": rng.choice(TEXTS)}],
+            [1, {"a": rng.choice(texts)}],
         ]
     )
 
 
-def fill(api, rng, players):
+def fill(api, rng, players, texts=TEXTS):
     """Writes arbitrary cells, and returns them as the lines of an export."""
     expiry = int(time.time() * 1000) + 3_600_000
     cells = []
     for number in range(players):
-        player, puts = f"p{number}-{rng.choice(TEXTS)}", []
+        player, puts = f"p{number}-{rng.choice(texts)}", []
         for qualifier in range(rng.randint(1, 6)):
-            cell = {"family": rng.choice(["bag", "brief"]), "qualifier": f"{qualifier}:{rng.choice(TEXTS)}"}
-            cell["value"] = any_value(rng)
+            cell = {"family": rng.choice(["bag", "brief"]), "qualifier": f"{qualifier}:{rng.choice(texts)}"}
+            cell["value"] = any_value(rng, texts)
             expires = rng.choice([None, expiry + number])
             puts.append({"op": "put", **cell, **({"expires_at_ms": expires} if expires else {"ttl_ms": 0})})
             cells.append({"player_id": player, **cell, "expires_ms": expires})
@@ -177,6 +177,85 @@ def rollbacks(binary):
         expect_scores(last_season, {"best": [], "latest": [], "sum": []})
 
 
+def cells_in_sql(binary):
+    seed = random.randrange(2**32)
+    print("seed", seed)
+    with running(binary, 1) as cluster:
+        for game in ("g", "copy"):
+            cluster.cli("game", "create", game, "--shards", "2")
+            cluster.cli("family", "set", "--game", game, "brief", "--ttl", "1h")
+        # PostgreSQL's text has no NUL.
+        cells = fill(Api(cluster.nodes[0]), random.Random(seed), 100, [text for text in TEXTS if "\0" not in text])
+
+        source, target = Session(cluster.nodes[0]), Session(cluster.nodes[0], "copy")
+        columns = "player_id, family, qualifier, kind, value, expires_at"
+        with source.connection.cursor().copy(f"COPY (SELECT {columns} FROM state_cells) TO STDOUT") as copy:
+            text = b"".join(copy)
+        target.check(("CREATE TEMP TABLE t (p text, f text, q text, k text, v text, e timestamptz)", "CREATE TABLE"))
+        with target.connection.cursor().copy("COPY t FROM STDIN") as copy:
+            copy.write(text)
+        target.check((f"INSERT INTO state_cells ({columns}) SELECT * FROM t", f"INSERT 0 {len(cells)}"))
+        expect_equal(parsed(export(cluster, "copy")), canonical(cells), "the copy")
+
+        cluster.cli("leaderboard", "create", "g", "total", "--cell", "s:km", "--mode", "sum")
+        cluster.cli("put", "--game", "g", "ann", "s:km", "7")
+        read = "SELECT value, kind, extract(year FROM expires_at)::int FROM state_cells WHERE family = 's'"
+        for assignments, expected in (
+            ("expires_at = '2150-01-02'", [("7", "int", 2150)]),
+            ("kind = 'float', expires_at = expires_at + interval '1 year'", [("7.0", "float", 2151)]),
+            ("value = value::float + 1, expires_at = NULL", [("8.0", "float", None)]),
+        ):
+            source.check((f"UPDATE state_cells SET {assignments} WHERE family = 's'", "UPDATE 1"), (read, expected))
+        entries = Api(cluster.nodes[0]).call("GET", "leaderboards/total/top")["entries"]
+        expect_equal([entry["score"] for entry in entries], [8], "the sum")
+        cluster.cli("leaderboard", "drop", "g", "total")
+
+        source.check(
+            ("UPDATE state_cells SET kind = 'integer' WHERE family = 's'", "22000"),
+            ("UPDATE state_cells SET kind = 'bool' WHERE family = 's'", "22000"),
+            ("UPDATE state_cells SET expires_at = 5 WHERE family = 's'", "42804"),
+            ("UPDATE state SET kind = 'int' WHERE family = 's'", "42703"),
+            ("UPDATE state_cells SET value = 'far', kind = 'string' WHERE family = 's' AND kind = 'float'", "UPDATE 1"),
+            ("CREATE VIEW kinds AS SELECT kind FROM state_cells WHERE family = 's'", "CREATE VIEW"),
+            ("SELECT * FROM kinds", [("string",)]),
+            ("UPDATE state_cells SET expires_at = now() - interval '1 day' WHERE family = 's'", "UPDATE 1"),
+            (read, []),
+        )
+        # A program of an earlier release may have a table of this name.
+        target.check(
+            ("CREATE TABLE state_cells (n int)", "CREATE TABLE"),
+            ("INSERT INTO state_cells VALUES (1)", "INSERT 0 1"),
+            ("SELECT * FROM state_cells", [(1,)]),
+        )
+
+
+def dry_runs(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g", "--shards", "4")
+        session = Session(cluster.nodes[0])
+        load(cluster, "g", "id,account:name\nann,a\nbob,b\ncid,c\ndan,d\n")
+        session.check(("CREATE UNIQUE INDEX names ON players (name)", "CREATE INDEX"))
+        before = str(int(time.time() * 1000))
+
+        def dry_run(job, assignment, players):
+            statement = f"UPDATE players SET name = {assignment} WHERE player_id IN ({players})"
+            session.check((f"CREATE JOB {job} WITH (dry_run = true) AS {statement}", "CREATE JOB"))
+            session.run(f"WAIT FOR JOB {job}")
+            return session.run(f"SELECT changed, rejected FROM galoo.jobs WHERE name = '{job}'")
+
+        expect_equal(dry_run("taken", "'a'", "'bob'"), [(0, 1)], "a value that another player holds")
+        expect_equal(dry_run("same", "'x'", "'bob', 'cid', 'dan'"), [(1, 2)], "one value for several players")
+        expect_equal(dry_run("free", "name || '2'", "'bob', 'cid'"), [(2, 0)], "free values")
+
+        def violations():
+            return cluster.cli("player", "rollback", "g", "ann", "--to", before, "--dry-run")["violations"]
+
+        cluster.cli("put", "--game", "g", "ann", "account:name", "renamed")
+        expect_equal(violations(), [], "the violations while the old name is free")
+        cluster.cli("put", "--game", "g", "bob", "account:name", "a")
+        expect_equal(violations(), ['unique index "names" already has a restored value'], "the violations")
+
+
 def space(binary):
     with running(binary, 1) as cluster:
         cluster.cli("game", "create", "g", "--shards", "1")
@@ -215,4 +294,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    run_scenarios(round_trip, tables, leaderboards, rollbacks, space, faults)
+    run_scenarios(round_trip, tables, leaderboards, rollbacks, cells_in_sql, dry_runs, space, faults)

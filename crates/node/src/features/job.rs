@@ -16,6 +16,7 @@ use galoo_proto::{
     job::{
         ChangeJob, Counts, Job, Phase, Program, Row, State, Verdict,
         change_job::{Decide, Step, Store, Transition},
+        column::Attribute,
         truncated,
     },
 };
@@ -252,6 +253,9 @@ impl GameJobs {
     pub async fn start(&self, job: u64, program: &Program, stored_hlc: u64) -> Result<(), NodeError> {
         if program.skips_periodic_leaderboards {
             self.writes.local.require_version(ClusterVersion::V4, "skipping periodic leaderboards")?;
+        }
+        if program.columns.iter().any(|column| column.attribute() != Attribute::Value) {
+            self.writes.local.require_version(ClusterVersion::V4, "using the kind or the expiry of cells in a job")?;
         }
         let program = program.encode_to_vec();
         let transition =

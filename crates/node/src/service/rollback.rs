@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use galoo_proto::{
     ClusterVersion, Hlc, Token,
     admin::{CellChange, RollbackPlayerRequest, RollbackPlayerResponse, player_history_response::Limit},
-    command::rejection::Reason,
+    command::{CommitTransaction, TransactionPart, outcome, rejection::Reason},
     data::TransactRequest,
     limits::{BATCH_BYTES_MAX, HISTORY_PAGE_BYTES_MAX, HISTORY_PAGE_CHANGES_MAX, MUTATIONS_MAX, TTL_MS_MAX},
     state,
@@ -75,9 +75,15 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
         let view = node.reads().view_as_of(&request.game, Token::of(&request.player_id), to.0).await?;
         let copy = request.clone();
         let erased = view.erased();
-        let planned = blocking(move || plan_attempt(&view, &copy, to));
+        let planned_view = view.clone();
+        let planned = blocking(move || plan_attempt(&planned_view, &copy, to));
         let (mut response, transaction) = planned.await??;
         let Some(mut transaction) = transaction else { return Ok(response) };
+        if request.dry_run {
+            response.violations.extend(unique_violations(node, view, transaction).await?);
+            response.violations.truncate(VIOLATIONS_MAX);
+            return Ok(response);
+        }
         if node.local().cluster_version() < ClusterVersion::V4 {
             for mutation in transaction.writes.iter_mut().flat_map(|write| &mut write.mutations) {
                 mutation.summand = None;
@@ -115,7 +121,7 @@ fn erasure_guard(transaction: &TransactRequest, erased: Hlc) -> Option<Hlc> {
     preconditions.any(|precondition| precondition.test == Some(Test::Version(0))).then_some(erased)
 }
 
-/// Returns the response without a version, and the transaction to commit, if any.
+/// Returns the response without a version, and the transaction if the rollback changes a cell.
 fn plan_attempt(
     view: &View,
     request: &RollbackPlayerRequest,
@@ -150,7 +156,7 @@ fn plan_attempt(
         is_first || bytes <= HISTORY_PAGE_BYTES_MAX
     };
     response.changes = plan.changes.into_iter().take(HISTORY_PAGE_CHANGES_MAX as usize).take_while(fits).collect();
-    Ok((response, (!request.dry_run).then_some(transaction)))
+    Ok((response, Some(transaction)))
 }
 
 /// Fails unless the player's state at `to` is known.
@@ -255,7 +261,27 @@ fn mutation(change: &CellChange, now: Hlc) -> Mutation {
     Mutation { family, qualifier, change: Some(edit), ttl_ms, ..Default::default() }
 }
 
-/// Predicts the violations for a dry run. For a real rollback, the shard decides.
+/// Predicts the violations of unique indexes for a dry run. It finds none if an invariant rejects the rollback first.
+async fn unique_violations(node: &Node, view: View, transaction: TransactRequest) -> Result<Vec<String>, NodeError> {
+    let TransactRequest { game, writes, .. } = transaction;
+    let player_id = writes[0].player_id.clone();
+    let mutations = writes.into_iter().flat_map(|write| write.mutations).collect();
+    let writes = vec![PlayerWrite { player_id, mutations, ..PlayerWrite::default() }];
+    let part = Some(TransactionPart { writes, players: vec![0], ..TransactionPart::default() });
+    let commit = CommitTransaction { part, ..CommitTransaction::default() };
+
+    let preview = blocking(move || view.preview_commits(vec![commit])).await??.pop();
+    let indexes = match preview.and_then(|outcome| outcome.result) {
+        Some(outcome::Result::ClaimsNeeded(needed)) => node.reads().violated_indexes(&game, &needed.claims).await?,
+        Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::UniqueViolated => {
+            [rejection.invariant].into()
+        }
+        _ => return Ok(Vec::new()),
+    };
+    Ok(indexes.iter().map(|name| format!("unique index {name:?} already has a restored value")).collect())
+}
+
+/// Predicts the violations of invariants for a dry run. For a real rollback, the shard decides.
 fn violations(rules: &[Invariant], changes: &[CellChange], source_and_sink: bool) -> Vec<String> {
     let violation = |rule: &Invariant, change: &CellChange| {
         if rule.family != change.family || !(rule.qualifier.is_empty() || rule.qualifier == change.qualifier) {

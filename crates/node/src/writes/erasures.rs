@@ -261,13 +261,13 @@ impl Writes {
             erasure_status(
                 "event ids",
                 None,
-                "hashes are kept, so that nothing that is sent again brings the player back",
+                "hashes are kept, so that no retry brings the player back",
                 format!("at the first event with an id after two windows of {window:?}"),
             ),
             erasure_status(
                 "answers",
                 None,
-                "kept for those who ask again",
+                "stored responses are kept, so that retries get the same result",
                 "once the producers acknowledge those mutations, and for idempotency keys after two event id windows",
             ),
             erasure_status(

@@ -1,10 +1,10 @@
 //! Lookups in unique indexes, which read only the shard of the value's claim and that of its owner.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use galoo_proto::{
     Token,
-    index::{Entry, Index, QueryIndexRequest, QueryIndexResponse},
+    index::{Claim, Entry, Index, QueryIndexRequest, QueryIndexResponse},
 };
 use galoo_storage::{
     index::{
@@ -82,6 +82,34 @@ impl Reads {
             previous = Some(ownership);
         }
         Ok(None)
+    }
+
+    /// Returns the names of the unique indexes in which another player holds the value of one of `wanted`.
+    pub(crate) async fn violated_indexes(
+        self: &Arc<Self>,
+        game: &str,
+        wanted: &[Claim],
+    ) -> Result<BTreeSet<String>, NodeError> {
+        let declared = self.dispatcher.game(game).await?.record.indexes.clone().unwrap_or_default();
+        let query = QueryIndexRequest { game: game.to_owned(), ..QueryIndexRequest::default() };
+        let mut violated = BTreeSet::new();
+        for claim in wanted {
+            let Some(index) = declared.indexes.iter().find(|index| index.id == claim.index) else { continue };
+            let id = index.id;
+            let values = Arc::<[u8]>::from(claim.values.as_slice());
+            let claimed = values.clone();
+            let view = self.token_view(game, claims::token(id, &values)).await?;
+            let ownership = read_view(view, move |view: &View| claims::ownership(view, id, &claimed)).await?;
+            if let Some(ownership) = ownership.filter(|ownership| ownership.owner != claim.owner)
+                && self
+                    .read_holder(&query, index, &ownership.owner, &values)
+                    .await?
+                    .is_some_and(|entries| !entries.is_empty())
+            {
+                violated.insert(index.name.clone());
+            }
+        }
+        Ok(violated)
     }
 
     /// Returns the entry with which `player` holds `values`, if any, or `None` if the shard has dropped the index.

@@ -3,19 +3,26 @@
 //! The writes of a page belong to one shard, so up to a transaction's limit of them commit as one command. If the shard
 //! rejects such a batch, each of its writes gets a transaction of its own.
 
-use std::collections::HashSet;
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Mutex,
+};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
     ClusterVersion, Token,
     command::{CommitTransaction, Rejection, TransactionPart, outcome, rejection::Reason},
     data::TransactRequest,
+    index::Claim,
     job::{Column, Program, Row},
     limits::{BATCH_BYTES_MAX, TRANSACTION_PLAYERS_MAX},
     validate,
     value::{Invariant, Mutation, PlayerWrite, mutation::Change},
 };
-use galoo_storage::view::{JobCells, JobCursor, JobRows, View};
+use galoo_storage::{
+    index::claims,
+    view::{JobCells, JobCursor, JobRows, View},
+};
 use prost::Message;
 
 use super::{GameJobs, read_views};
@@ -25,6 +32,27 @@ use crate::{NodeError, writes::append::check_json};
 const REJECTIONS_PAGE_ROWS_MAX: usize = 8_192;
 /// Maximum number of transactions of single rows that one page has in flight.
 const CONCURRENT_ROWS_MAX: usize = 64;
+/// Maximum number of unique values that a dry run remembers. They take about 40 bytes each.
+const PREVIEWED_CLAIMS_MAX: usize = 1_000_000;
+
+const UNIQUE_VIOLATED: &str = "a unique index already has the new value";
+
+/// The unique values that the rows of a dry run would have taken: the hashes of each value and of its owner.
+#[derive(Default)]
+pub struct PreviewedClaims(Mutex<HashMap<u64, u64>>);
+
+impl PreviewedClaims {
+    /// Adds the claims of one row, unless another player has one of them. Returns whether it did.
+    fn insert(&self, claims: &[Claim]) -> bool {
+        let hashes = |claim: &Claim| (claims::token(claim.index, &claim.values).0, Token::of(&claim.owner).0);
+        let mut owners = self.0.lock().expect("previewed claims lock poisoned");
+        let is_free = claims.iter().map(hashes).all(|(value, owner)| owners.get(&value).is_none_or(|of| *of == owner));
+        if is_free && owners.len() < PREVIEWED_CLAIMS_MAX {
+            owners.extend(claims.iter().map(hashes));
+        }
+        is_free
+    }
+}
 
 /// Pending rows of one shard, with their current cells.
 pub struct JobPage {
@@ -117,7 +145,7 @@ fn outcome_of_rejection(rejection: &Rejection) -> RowOutcome {
             RowOutcome::Rejected(rejection.detail.clone())
         }
         // The detail may name another player, whose erasure would not reach this row.
-        Reason::UniqueViolated => RowOutcome::Rejected("a unique index already has the new value".to_owned()),
+        Reason::UniqueViolated => RowOutcome::Rejected(UNIQUE_VIOLATED.to_owned()),
         other => RowOutcome::Rejected(other.as_str_name().to_owned()),
     }
 }
@@ -156,7 +184,7 @@ impl GameJobs {
     fn request(&self, program: &Program, mut writes: Vec<PlayerWrite>) -> TransactRequest {
         let has_summands = self.writes.local.cluster_version() >= ClusterVersion::V4;
         for mutation in writes.iter_mut().flat_map(|write| &mut write.mutations) {
-            mutation.skips_periodic_leaderboards = program.skips_periodic_leaderboards;
+            mutation.skips_periodic_leaderboards |= program.skips_periodic_leaderboards;
             mutation.summand = mutation.summand.filter(|_| has_summands);
         }
         TransactRequest {
@@ -220,13 +248,14 @@ impl GameJobs {
         }
     }
 
-    /// Like [`Self::write`], but only evaluates the writes on the page's view. It misses most
-    /// violations of unique indexes, which involve other shards.
+    /// Like [`Self::write`], but only evaluates the writes on the page's view. `claimed` has the unique values that
+    /// earlier rows would have taken.
     pub async fn preview(
         &self,
         page: &JobPage,
         program: &Program,
         writes: Vec<PlayerWrite>,
+        claimed: &PreviewedClaims,
     ) -> Result<Vec<RowOutcome>, NodeError> {
         let mut outcomes = Vec::new();
         let mut commits = Vec::new();
@@ -251,6 +280,12 @@ impl GameJobs {
             match preview.result {
                 Some(outcome::Result::Rejected(rejection)) => *row = outcome_of_rejection(&rejection),
                 Some(outcome::Result::Locked(_)) => *row = RowOutcome::Retry,
+                Some(outcome::Result::ClaimsNeeded(needed)) => {
+                    let is_held = !self.writes.reads.violated_indexes(&self.game, &needed.claims).await?.is_empty();
+                    if is_held || !claimed.insert(&needed.claims) {
+                        *row = RowOutcome::Rejected(UNIQUE_VIOLATED.to_owned());
+                    }
+                }
                 _ => {}
             }
         }

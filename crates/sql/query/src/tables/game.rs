@@ -225,8 +225,11 @@ impl GameTables {
         }
         match self.find_view(name) {
             Some(view) => Ok(Some(self.view(view).await?)),
-            // This name is not reserved, so the game's own tables take precedence.
+            // These names are not reserved, so the game's own tables take precedence.
             None if self.is_leaderboards(name) => Ok(Some(Arc::new(LeaderboardsTable::new(shards, as_of.is_some())))),
+            None if name == entity::STATE_CELLS_TABLE => {
+                Ok(Some(Arc::new(StateTable::whole_cells(shards, as_of, self.partitions))))
+            }
             None => Ok(None),
         }
     }
@@ -262,7 +265,7 @@ impl SchemaProvider for GameTables {
         }
         !self.snapshot.shards.is_empty()
             && (OWN_TABLES.contains(&name)
-                || name == TIED_EVENTS
+                || [TIED_EVENTS, entity::STATE_CELLS_TABLE].contains(&name)
                 || self.ids_of(name).is_some()
                 || self.is_tier(name)
                 || self.find_view(name).is_some())

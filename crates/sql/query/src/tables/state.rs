@@ -1,5 +1,6 @@
 //! The tables over player state: `state` has one row per cell, and `state_versions` one row per retained version of a
-//! cell. `players` and the table of each kind of entity have one row per id, and a column per cell ([`columns`]).
+//! cell. `state_cells` adds each cell's kind and expiry to `state`.
+//! `players` and the table of each kind of entity have one row per id, and a column per cell ([`columns`]).
 //! Their filters can use [`indexes`].
 
 mod columns;
@@ -12,8 +13,11 @@ mod tests;
 use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
-    array::{ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatchOptions, StringViewArray},
-    datatypes::{DataType, Field, Schema, SchemaRef},
+    array::{
+        ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatchOptions, StringViewArray,
+        TimestampMicrosecondArray,
+    },
+    datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
     record_batch::RecordBatch,
 };
 use datafusion::{
@@ -25,6 +29,7 @@ use datafusion::{
 use galoo_proto::{
     Hlc, Token,
     peer::{StateColumn, StateScan, Texts, state_column::Source, table_scan::Table},
+    state::kind_name,
     value::{Cell, Value, ValueKind, value::Kind},
 };
 use galoo_storage::{
@@ -49,6 +54,7 @@ use crate::{
 
 const PLAYER_ID: &str = "player_id";
 const FAMILY: &str = "family";
+const UTC: &str = "+00:00";
 /// The number of families that a warning names.
 const WARNED_FAMILIES_MAX: usize = 5;
 
@@ -95,12 +101,13 @@ fn column(name: &str, source: Source, kind: ValueKind) -> StateColumn {
 
 fn field(column: &StateColumn) -> Field {
     let data_type = match column.kind() {
+        _ if column.source() == Source::Expiry => DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into())),
         ValueKind::Bool => DataType::Boolean,
         ValueKind::Int => DataType::Int64,
         ValueKind::Float => DataType::Float64,
         _ => DataType::Utf8View,
     };
-    Field::new(&column.name, data_type, matches!(column.source(), Source::Value | Source::Cell))
+    Field::new(&column.name, data_type, matches!(column.source(), Source::Value | Source::Cell | Source::Expiry))
 }
 
 impl StateTable {
@@ -135,6 +142,14 @@ impl StateTable {
             column("value", Source::Value, ValueKind::String),
             column("version", Source::Version, ValueKind::Int),
         ];
+        Self::new(views, as_of, partitions, false, columns)
+    }
+
+    /// Creates the `state_cells` table, which has the columns of `state`, `kind` and `expires_at`.
+    pub fn whole_cells(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize) -> Self {
+        let mut columns = Self::cells(views.clone(), as_of, partitions).columns.to_vec();
+        columns.push(column("kind", Source::Kind, ValueKind::String));
+        columns.push(column("expires_at", Source::Expiry, ValueKind::Int));
         Self::new(views, as_of, partitions, false, columns)
     }
 
@@ -297,6 +312,10 @@ impl StateTable {
             families: self.families(filters).map(|texts| Texts { texts }),
         };
         let views = scan::of_players(&self.views, scan.players.as_ref());
+        // A node of an earlier release would take these columns for the player's id, so this node reads all shards.
+        if scan.columns.iter().any(|column| matches!(column.source(), Source::Kind | Source::Expiry)) {
+            return read(&scan, &views, self.partitions, limit);
+        }
         scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)
     }
 }
@@ -361,6 +380,12 @@ fn batch(scan: &StateScan, schema: &SchemaRef, rows: &[RowCells]) -> galoo_stora
         Source::Version => {
             let versions = shown.iter().map(|(_, cell)| cell.map_or(0, |cell| cell.version.cast_signed()));
             Arc::new(Int64Array::from_iter_values(versions))
+        }
+        Source::Kind => texts(shown.iter().map(|(_, cell)| (*cell)?.value.as_ref()?.kind.as_ref().map(kind_name))),
+        Source::Expiry => {
+            let times = shown.iter().map(|(_, cell)| cell.map(|cell| cell.expires_ms).filter(|ms| *ms != 0));
+            let micros = times.map(|ms| ms.map(|ms| ms.cast_signed() * 1_000));
+            Arc::new(micros.collect::<TimestampMicrosecondArray>().with_timezone(UTC))
         }
         Source::Value => values(column, shown.iter().map(|(_, cell)| cell.and_then(|cell| cell.value.as_ref()))),
         Source::Cell => values(column, shown.iter().map(|(row, _)| value_in(row, column))),

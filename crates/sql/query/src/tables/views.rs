@@ -14,7 +14,7 @@ use datafusion::{
         keywords::Keyword,
     },
 };
-use galoo_proto::meta::ViewDefinition;
+use galoo_proto::{entity::STATE_CELLS_TABLE, meta::ViewDefinition};
 
 pub(crate) use self::references::table;
 pub use self::references::with_renamed_table;
@@ -158,6 +158,11 @@ pub async fn plan(context: &SessionContext, new: &NewView) -> Result<ViewDefinit
     let mut query = query.clone();
     let mut reads = references::localize(&mut query, &game)?;
     reads.retain(|name| !OWN_TABLES.contains(&name.as_str()));
+    if reads.iter().any(|name| name == STATE_CELLS_TABLE)
+        && context.table_provider(STATE_CELLS_TABLE).await?.downcast_ref::<crate::StateTable>().is_some()
+    {
+        reads.retain(|name| name != STATE_CELLS_TABLE);
+    }
     let text = text_of(&query);
     let plan = semantics::unmarked(assumed_types::plan_text(&context.state(), &text, Purpose::NewQuery).await?);
     limits::check_plan(&plan)?;

@@ -12,8 +12,10 @@
 //! | `compile`, `split` | the selection query and the job's program; the parts of an expression that each evaluates |
 //! | `submit` | the selection and the start |
 //! | `evaluate`, `cells` | the write of a row; conversions between cells and SQL values |
+//! | `attributes` | the write of a cell whose kind or expiry is set |
 //! | `runner` | the background task that runs jobs |
 
+mod attributes;
 mod cells;
 mod compile;
 mod evaluate;
@@ -28,7 +30,7 @@ use galoo_node::{GameJobs, Node, NodeError};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     Token,
-    entity::kind_named,
+    entity::{STATE_CELLS_TABLE, kind_named},
     job::{Counts, Job, Program, State},
 };
 use galoo_storage::view::JobCursor;
@@ -124,8 +126,9 @@ async fn check_outcome(jobs: &GameJobs, job: &Job, counts: Counts) -> Result<(),
     }
     let example = example_rejection(jobs, job.id).await.unwrap_or_default();
     let message = format!("job \"{name}\" {verb} {changed} of {selected} rows and rejected {rejected}{example}");
+    let warning = if job.is_dry_run { "" } else { "the changes remain, so do not repeat the whole statement; " };
     Err(SqlError::new(sqlstate::DATA_EXCEPTION, message)
-        .with_hint("the changes remain, so do not repeat the whole statement; galoo.job_rejections lists the rows"))
+        .with_hint(format!("{warning}galoo.job_rejections lists the rows")))
 }
 
 /// Moves a job to the state `to` from one of the states `from`, and returns its new record.
@@ -183,6 +186,12 @@ impl Run<'_> {
         let (Action::Insert { table, .. } | Action::Update(table, _) | Action::Delete(table, _)) = action else {
             return Ok(false);
         };
+        if table.table == STATE_CELLS_TABLE {
+            let schema = self.schema_of(table)?;
+            if schema != Some(TEMP_SCHEMA) && matches!(self.find(schema, &table.table).await?, Found::Missing) {
+                return Ok(true);
+            }
+        }
         self.is_state_table(table).await
     }
 
@@ -230,10 +239,14 @@ impl Run<'_> {
     async fn job_statement<'s>(&self, action: &'s Action) -> Result<Statement<'s>, SqlError> {
         self.authorize_job("create_job", "").await?;
         if !self.changes_state(action).await? {
-            let message = "a job can change only players, state and the tables of entities";
+            let message = "a job can change only players, state, state_cells and the tables of entities";
             return Err(SqlError::new(sqlstate::WRONG_OBJECT_TYPE, message));
         }
-        Statement::of(action)
+        let (Action::Insert { table, .. } | Action::Update(table, _) | Action::Delete(table, _)) = action else {
+            unreachable!("no other statement changes state");
+        };
+        let kinds = self.node()?.catalog().entity_kinds(&self.writer.identity.database);
+        Statement::of(action, table.table != PLAYERS && kind_named(&kinds, &table.table).is_none())
     }
 
     /// Returns a query with the parameters of a change of player state.

@@ -68,8 +68,9 @@ pub(super) fn missing(name: &str) -> SqlError {
 
 /// Returns the error (25006) for a relation that the statement `verb` cannot change.
 pub(super) fn not_writable(verb: &str, name: &str) -> SqlError {
-    SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, format!("cannot execute {verb} on \"{name}\""))
-        .with_hint("SQL can change events, player state, lookup tables and temporary tables")
+    let hint = "SQL can change events, lookup tables and temporary tables; for player state, use INSERT, UPDATE, DELETE \
+                or `galoo import --state`";
+    SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, format!("cannot execute {verb} on \"{name}\"")).with_hint(hint)
 }
 
 impl<'a> Run<'a> {

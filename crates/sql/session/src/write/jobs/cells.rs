@@ -11,8 +11,8 @@ use datafusion::{
 };
 use galoo_pgtypes::{Type, Value as SqlValue, Zone, arrow, format, sqlstate};
 use galoo_proto::{
-    job::Column,
-    state::exact_integer,
+    job::{Column, column::Attribute},
+    state::{exact_integer, kind_name},
     value::{Cell, Value, value::Kind},
 };
 use galoo_storage::properties::float_text;
@@ -53,6 +53,15 @@ pub(super) fn kind_of(cell: Option<&Cell>) -> Option<&Kind> {
 pub(super) fn shown(column: &Column, cell: Option<&Cell>) -> Result<ScalarValue, SqlError> {
     if column.is_version {
         return Ok(ScalarValue::Int64(cell.map(|cell| cell.version.cast_signed())));
+    }
+    match column.attribute() {
+        Attribute::Value => {}
+        Attribute::Kind => return Ok(ScalarValue::Utf8(kind_of(cell).map(|kind| kind_name(kind).to_owned()))),
+        Attribute::Expiry => {
+            let time = cell.map(|cell| cell.expires_ms.cast_signed()).filter(|ms| *ms != 0);
+            let time = time.map_or(SqlValue::Null, |ms| SqlValue::Timestamp(ms * 1_000));
+            return convert::scalar(time, &convert::storage_type(Type::TimestampTz));
+        }
     }
     let fixed = fixed_type(column);
     let scalar = match (kind_of(cell), fixed) {
@@ -136,6 +145,7 @@ pub(super) fn stored(
             _ => Kind::Float(value),
         },
         SqlValue::Bytes(bytes) => Kind::Bytes(bytes.into_owned()),
+        SqlValue::Timestamp(micros) if column.attribute() == Attribute::Expiry => Kind::Int(micros.div_euclid(1_000)),
         SqlValue::Text(text) if wanted == Type::Json => Kind::Json(text.into_owned()),
         other => Kind::String(format(&other, wanted, zone)?),
     };

@@ -6,7 +6,7 @@
 
 use galoo_pgtypes::{Type, sqlstate};
 use galoo_proto::{
-    job::{Assignment, COLUMNS_MAX, Column, Program, program::Verb},
+    job::{Assignment, COLUMNS_MAX, Column, Program, column::Attribute, program::Verb},
     validate,
     value::ValueKind,
 };
@@ -40,6 +40,8 @@ pub(super) fn key_columns(is_per_cell: bool) -> &'static [&'static str] {
 /// Returns the SQL type of a column, unless its cells may have any kind.
 pub(super) fn fixed_type(column: &Column) -> Option<Type> {
     match column.kind() {
+        _ if column.attribute() == Attribute::Expiry => Some(Type::TimestampTz),
+        _ if column.attribute() == Attribute::Kind => Some(Type::Text),
         ValueKind::Bool => Some(Type::Bool),
         ValueKind::Int => Some(Type::Int8),
         ValueKind::Float => Some(Type::Float8),
@@ -47,19 +49,29 @@ pub(super) fn fixed_type(column: &Column) -> Option<Type> {
     }
 }
 
-/// Looks up a column of `state` that is not part of its key.
-pub(super) fn state_column(name: &str) -> Option<Column> {
-    let kind = match name {
-        "value" => ValueKind::String,
-        "version" => ValueKind::Int,
+/// Looks up a column of `state` that is not part of its key, or of `state_cells` if `has_attributes`.
+pub(super) fn state_column(name: &str, has_attributes: bool) -> Option<Column> {
+    let (kind, attribute) = match name {
+        "value" => (ValueKind::String, Attribute::Value),
+        "version" => (ValueKind::Int, Attribute::Value),
+        "kind" if has_attributes => (ValueKind::String, Attribute::Kind),
+        "expires_at" if has_attributes => (ValueKind::Int, Attribute::Expiry),
         _ => return None,
     };
-    Some(Column { name: name.to_owned(), kind: kind.into(), is_version: name == "version", ..Column::default() })
+    Some(Column {
+        name: name.to_owned(),
+        kind: kind.into(),
+        is_version: name == "version",
+        attribute: attribute.into(),
+        ..Column::default()
+    })
 }
 
 /// The parts of a statement that changes player state.
 pub(super) struct Statement<'a> {
     pub(super) table: &'a Name,
+    /// Whether the table has one row per cell.
+    pub(super) is_per_cell: bool,
     pub(super) verb: Verb,
     /// The clauses of `UPDATE`, `DELETE` or `DO UPDATE`.
     pub(super) change: Option<&'a Change>,
@@ -90,17 +102,19 @@ fn cell_text(cell: &Cell) -> String {
 }
 
 fn is_same_cell(left: &Column, right: &Column) -> bool {
-    (&left.family, &left.qualifier, left.is_version) == (&right.family, &right.qualifier, right.is_version)
+    (&left.family, &left.qualifier) == (&right.family, &right.qualifier)
+        && (left.is_version, left.attribute) == (right.is_version, right.attribute)
 }
 
 impl<'a> Statement<'a> {
-    /// Checks the form of a statement, which must be an `INSERT`, an `UPDATE` or a `DELETE`.
-    pub(super) fn of(action: &'a Action) -> Result<Self, SqlError> {
+    /// Checks the form of a statement, which must be an `INSERT`, an `UPDATE` or a `DELETE`. `is_per_cell` tells whether
+    /// its table has one row per cell.
+    pub(super) fn of(action: &'a Action, is_per_cell: bool) -> Result<Self, SqlError> {
         let (table, verb, change) = match action {
             Action::Update(table, change) => (table, Verb::Update, change),
             Action::Delete(table, change) => (table, Verb::Delete, change),
             Action::Insert { table, columns, source, conflict } => {
-                let keys = key_columns(table.table == STATE);
+                let keys = key_columns(is_per_cell);
                 let is_key = |names: &[String]| keys.iter().all(|key| names.iter().any(|name| name == key));
                 if !is_key(columns) || columns.len() == keys.len() {
                     let message = format!("INSERT must list {} and at least one other column", keys.join(", "));
@@ -125,12 +139,12 @@ impl<'a> Statement<'a> {
                     Source::Query(text) => text.clone(),
                     Source::Values(rows) => format!("VALUES {}", Vec::from_iter(rows.iter().map(row)).join(", ")),
                 };
-                return Ok(Self { table, verb, change, columns, source });
+                return Ok(Self { table, is_per_cell, verb, change, columns, source });
             }
             _ => return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "the statement does not change rows")),
         };
 
-        let statement = Self { table, verb, change: Some(change), columns: &[], source: String::new() };
+        let statement = Self { table, is_per_cell, verb, change: Some(change), columns: &[], source: String::new() };
         if change.filter.is_none() {
             let hint = "add a WHERE clause; to change all rows, write WHERE true";
             return Err(not_writable(&format!("{} without WHERE", statement.command()), &table.table).with_hint(hint));
@@ -171,7 +185,7 @@ impl<'a> Statement<'a> {
         let table = &self.table.table;
         let mut indexes: Vec<usize> = Vec::new();
         for name in names.iter().copied() {
-            let new = name.split_once(':').filter(|_| table != STATE).map(|(family, qualifier)| Column {
+            let new = name.split_once(':').filter(|_| !self.is_per_cell).map(|(family, qualifier)| Column {
                 name: name.to_owned(),
                 family: family.to_owned(),
                 qualifier: qualifier.to_owned(),
@@ -181,12 +195,16 @@ impl<'a> Statement<'a> {
                 Some(column) if !column.is_version => column,
                 None if !splitter.keys.contains(&name) => {
                     let message = format!("column \"{name}\" of relation \"{table}\" does not exist");
-                    let hint = "to write a cell that no row has yet, name it as \"family:qualifier\"";
+                    let hint = if self.is_per_cell {
+                        "a statement can set the value in state, and also the kind and expires_at in state_cells"
+                    } else {
+                        "to write a cell that no row has yet, name it as \"family:qualifier\""
+                    };
                     return Err(SqlError::new(sqlstate::UNDEFINED_COLUMN, message).with_hint(hint));
                 }
                 _ => return Err(unsupported(&format!("changing the {name} of \"{table}\""))),
             };
-            if table != STATE {
+            if !self.is_per_cell {
                 validate::cell(&column.family, &column.qualifier)
                     .map_err(|invalid| SqlError::new(sqlstate::INVALID_NAME, invalid.to_string()))?;
             }
@@ -202,7 +220,9 @@ impl<'a> Statement<'a> {
     /// Returns the `FROM` item with the rows of an `INSERT`, and makes its values the first inputs.
     fn excluded(&self, splitter: &mut Splitter<'_>) -> Result<String, SqlError> {
         let keys = splitter.keys;
-        let names = Vec::from_iter(self.columns.iter().map(String::as_str).filter(|name| !keys.contains(name)));
+        let mut names = Vec::from_iter(self.columns.iter().map(String::as_str).filter(|name| !keys.contains(name)));
+        // The inputs must have the order of the program's columns, which start with a cell's value.
+        names.sort_by_key(|name| !(self.is_per_cell && *name == "value"));
         if names.len() + keys.len() != self.columns.len() {
             return Err(SqlError::new(sqlstate::DUPLICATE_COLUMN, "a key column is specified more than once"));
         }
@@ -251,12 +271,17 @@ impl<'a> Statement<'a> {
 
     /// Compiles the statement. `resolve` looks up the table's columns, and `options` starts the program.
     pub(super) fn compile(&self, resolve: Resolve<'_>, options: Program) -> Result<Compiled, SqlError> {
-        let is_per_cell = self.table.table == STATE;
+        let is_per_cell = self.is_per_cell;
         let keys = key_columns(is_per_cell);
         let alias = self.change.map_or(&self.table.table, |change| &change.alias);
         // In a table of cells, the first column tells whether the row exists.
-        let columns = state_column("value").filter(|_| is_per_cell).into_iter().collect();
+        let columns = state_column("value", false).filter(|_| is_per_cell).into_iter().collect();
         let mut splitter = Splitter { alias, keys, resolve, columns, inputs: Vec::new() };
+        if is_per_cell && self.is_insert() && !self.columns.iter().any(|name| name == "value") {
+            // An unknown or read-only column has a more helpful error.
+            self.excluded(&mut splitter)?;
+            return Err(syntax_error("INSERT must list the column value"));
+        }
         let excluded = self.is_insert().then(|| self.excluded(&mut splitter)).transpose()?;
         let inserted = splitter.inputs.len();
 
@@ -367,12 +392,12 @@ mod tests {
                 family: "bag".to_owned(),
                 qualifier: name.trim_start_matches("bag:").to_owned(),
                 kind: ValueKind::Int.into(),
-                is_version: false,
+                ..Column::default()
             };
             Ok(["gold", "bag:gold", "level"].contains(&name).then_some(column))
         };
         let write = Write::parse(&statement::single(sql)?).expect("a write")?;
-        Statement::of(&write.action)?.compile(&resolve, Program::default())
+        Statement::of(&write.action, false)?.compile(&resolve, Program::default())
     }
 
     #[test]

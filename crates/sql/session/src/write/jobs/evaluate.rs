@@ -19,7 +19,7 @@ use datafusion::{
 use futures::TryStreamExt;
 use galoo_pgtypes::{Type, Value as SqlValue, Zone, parse, sqlstate};
 use galoo_proto::{
-    job::{Column, Program, Row, program::Verb, verdict::Outcome},
+    job::{Column, Program, Row, column::Attribute, program::Verb, verdict::Outcome},
     state,
     value::{
         IntRange, Mutation, Null, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test, value::Kind,
@@ -28,6 +28,7 @@ use galoo_proto::{
 use galoo_storage::view::JobCells;
 
 use super::{
+    attributes::CellParts,
     cells::{self, kind_of},
     compile::{INPUT_TEXT, ROW, ROWS, fixed_type, key_columns},
     is_transient,
@@ -103,6 +104,11 @@ fn mutation(column: &Column, row: &Row, change: Change) -> Mutation {
         keep_expiry,
         ..Mutation::default()
     }
+}
+
+/// Makes a mutation change the cell of a row in a table of cells.
+fn of_row(row: &Row, mutation: Mutation) -> Mutation {
+    Mutation { family: row.family.clone(), qualifier: row.qualifier.clone(), ..mutation }
 }
 
 impl Evaluator {
@@ -263,7 +269,11 @@ impl Evaluator {
         for (assignment, (kind, _)) in self.program.assignments.iter().zip(types) {
             let column = &self.program.columns[assignment.column as usize];
             let Some(fixed) = fixed_type(column) else { continue };
-            if !(*kind == fixed || *kind == Type::Text || kind.is_json() || (kind.is_number() && fixed.is_number())) {
+            let is_convertible = match fixed {
+                Type::TimestampTz => matches!(kind, Type::Date | Type::Timestamp),
+                _ => kind.is_number() && fixed.is_number(),
+            };
+            if !(*kind == fixed || *kind == Type::Text || kind.is_json() || is_convertible) {
                 let message = format!("column \"{}\" is of type {fixed} but expression is of type {kind}", column.name);
                 return Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message));
             }
@@ -287,22 +297,35 @@ impl Evaluator {
                 SqlValue::Numeric(number) => number.is_integer(),
                 other => matches!(other, SqlValue::Int(_)),
             };
-            let old = kind_of(current.cells[column].as_ref());
+            // An assigned kind replaces that of the old value.
+            let old = kind_of(current.cells[column].as_ref()).filter(|_| !self.assigns(&[Attribute::Kind]));
             let value = cells::stored(datum, &self.program.columns[column], old, &self.zone)?;
             assigned.push(Assigned { value, is_integer });
         }
         Ok(assigned)
     }
 
+    /// Returns whether the program assigns one of `attributes` to existing cells.
+    fn assigns(&self, attributes: &[Attribute]) -> bool {
+        let Program { columns, assignments, .. } = &self.program;
+        assignments.iter().any(|assignment| attributes.contains(&columns[assignment.column as usize].attribute()))
+    }
+
     /// Returns the write of a row that does not exist.
     fn insert(&self, row: &Row) -> Result<Decision, SqlError> {
         let mut mutations = Vec::new();
+        let mut parts = CellParts::default();
         let columns = &self.program.columns[..self.program.inserted as usize];
         for ((column, input), kind) in columns.iter().zip(&row.inputs).zip(&self.input_types) {
-            let Some(text) = &input.text else { continue };
-            let value = cells::stored((parse(text, *kind, &self.zone)?, *kind), column, None, &self.zone)?;
-            mutations.extend(value.map(|value| mutation(column, row, Change::Put(value))));
+            let value = input.text.as_ref().map_or(Ok(SqlValue::Null), |text| parse(text, *kind, &self.zone))?;
+            let value = cells::stored((value, *kind), column, None, &self.zone)?;
+            if self.program.is_per_cell {
+                parts.set(column, value);
+            } else {
+                mutations.extend(value.map(|value| mutation(column, row, Change::Put(value))));
+            }
         }
+        mutations.extend(parts.mutation(None)?.map(|mutation| of_row(row, mutation)));
         if mutations.is_empty() {
             return Ok(Decision::Verdict(Outcome::Unchanged, String::new()));
         }
@@ -323,18 +346,24 @@ impl Evaluator {
         let mut tests: Vec<Test> = (0..columns.len()).map(|column| Test::Version(version(column))).collect();
 
         let mut mutations = Vec::new();
+        let mut parts = self.assigns(&[Attribute::Kind, Attribute::Expiry]).then(CellParts::default);
         let mut selected_versions = row.versions.iter();
         for (assignment, Assigned { value, is_integer }) in assignments.iter().zip(assigned) {
             let at = assignment.column as usize;
             let old = kind_of(current.cells[at].as_ref());
             let new = value.as_ref().and_then(|value| value.kind.as_ref());
             let is_stale = assignment.is_guarded && selected_versions.next() != Some(&version(at));
-            if old == new {
+            if old == new && parts.is_none() {
                 continue;
             }
             if is_stale {
                 let name = &columns[at].name;
                 return rejected(&format!("column \"{name}\" has changed since the selection read its new value"));
+            }
+            if let Some(parts) = &mut parts {
+                parts.is_relative |= assignment.is_relative && columns[at].attribute() == Attribute::Value;
+                parts.set(&columns[at], value);
+                continue;
             }
 
             // A relative change is an increment, because a leaderboard that sums up would count a put in full.
@@ -353,6 +382,11 @@ impl Evaluator {
                 (None, None) => Change::Delete(Null::Null.into()),
             };
             mutations.push(Mutation { summand, ..mutation(&columns[at], row, change) });
+        }
+
+        match parts.map(|parts| parts.mutation(current.cells[0].as_ref())).transpose() {
+            Ok(combined) => mutations.extend(combined.flatten().map(|mutation| of_row(row, mutation))),
+            Err(error) => return rejected(&error.message),
         }
 
         match self.program.verb() {

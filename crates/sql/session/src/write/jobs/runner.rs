@@ -9,7 +9,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, try_join_all},
 };
-use galoo_node::{GameJobs, JobDuty, JobPage, JobWatch, Node, NodeError, RowOutcome};
+use galoo_node::{GameJobs, JobDuty, JobPage, JobWatch, Node, NodeError, PreviewedClaims, RowOutcome};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     Token, TokenRange,
@@ -111,7 +111,7 @@ async fn run(node: &Node, shared: &Shared, jobs: &GameJobs, job: &Job) -> Result
     };
     jobs.seal(job).await.map_err(failed)?;
 
-    let runner = Runner { node, jobs, job, evaluator: &evaluator };
+    let runner = Runner { node, jobs, job, evaluator: &evaluator, claimed: PreviewedClaims::default() };
     let mut slices = Vec::new();
     for tokens in TokenRange::cut(SLICES) {
         slices.push(runner.finish_slice(tokens));
@@ -126,6 +126,7 @@ struct Runner<'a> {
     jobs: &'a GameJobs,
     job: &'a Job,
     evaluator: &'a Evaluator,
+    claimed: PreviewedClaims,
 }
 
 impl Runner<'_> {
@@ -199,7 +200,7 @@ impl Runner<'_> {
 
         let program = &self.evaluator.program;
         let outcomes = if self.job.is_dry_run {
-            self.jobs.preview(&page, program, writes).await
+            self.jobs.preview(&page, program, writes, &self.claimed).await
         } else {
             self.jobs.write(&page, program, writes).await
         };

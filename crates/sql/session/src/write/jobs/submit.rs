@@ -110,6 +110,7 @@ struct RowStore<'a> {
     jobs: &'a GameJobs,
     job: u64,
     table: &'a str,
+    is_per_cell: bool,
     kinds: Vec<EntityKind>,
     zone: &'a Zone,
     types: Vec<ResultType>,
@@ -132,7 +133,7 @@ impl RowStore<'_> {
             });
         }
 
-        let is_per_cell = self.table == STATE;
+        let is_per_cell = self.is_per_cell;
         let mut texts = texts.into_iter();
         let mut keys: [String; 3] = Default::default();
         for (key, name) in keys.iter_mut().zip(key_columns(is_per_cell)) {
@@ -196,8 +197,8 @@ impl Run<'_> {
     /// Compiles a statement against the current columns of its table.
     pub(super) async fn compile(&self, statement: &Statement<'_>, options: Program) -> Result<Compiled, SqlError> {
         let table = statement.table.table.as_str();
-        if table == STATE {
-            return statement.compile(&|name: &str| Ok(state_column(name)), options);
+        if statement.is_per_cell {
+            return statement.compile(&|name: &str| Ok(state_column(name, table != STATE)), options);
         }
 
         let game = &self.writer.identity.database;
@@ -210,7 +211,7 @@ impl Run<'_> {
                 kind: found.kind,
                 family: found.family,
                 qualifier: found.qualifier,
-                is_version: false,
+                ..Column::default()
             }))
         };
         statement.compile(&resolve, options)
@@ -262,7 +263,7 @@ impl Run<'_> {
         let (planned, _) = run.plan(&compiled.selection, Entries::new(), true).await?;
 
         let types = cells::result_types(planned.plan.schema().as_arrow())?;
-        let keys = key_columns(table == STATE).len();
+        let keys = key_columns(compiled.program.is_per_cell).len();
         let input_types: Vec<Type> = types[keys..].iter().map(|(kind, _)| *kind).collect();
         compiled.set_input_types(&input_types);
         let program = compiled.program;
@@ -285,6 +286,7 @@ impl Run<'_> {
             jobs,
             job,
             table,
+            is_per_cell: program.is_per_cell,
             kinds: self.node()?.catalog().entity_kinds(jobs.game()),
             zone: &self.zone,
             types,
