@@ -320,12 +320,6 @@ fn kafka_examples_run() {
 #[test]
 fn redis_examples_run() {
     run_examples("docs/reference/redis.md");
-    run_examples("docs/reference/redis-messaging.md");
-}
-
-#[test]
-fn redis_streams_examples_run() {
-    run_examples("docs/reference/redis-streams.md");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Checks `cli.md`, `configuration.md` and `metrics.md` in `docs/reference/` against the code.
+//! Checks the pages in `docs/reference/` against the code.
 //!
 //! The tests read the pages' tables by their first column heading. Numbers are written as `600,000`, `16 MiB` or
 //! `2^40`, and other default values as TOML in backticks.
@@ -11,6 +11,8 @@ use std::{
 };
 
 use galoo_server::config::{Config, ConfigError, File, Overrides};
+
+use crate::scripts::run_script;
 
 /// Directories whose contents are not part of the product.
 const EXCLUDED: [&str; 4] = ["jepsen", "target", "tests", "tools"];
@@ -234,4 +236,14 @@ fn cli_reference_matches_help_output() {
         committed == generated,
         "docs/reference/cli.md is outdated; rerun this test with GALOO_BLESS=1. First changed line: {difference:?}"
     );
+}
+
+#[test]
+fn unsupported_features_are_refused_as_documented() {
+    run_script("manual/unsupported.py", "import adbc_driver_flightsql, httpx, kafka, psycopg", &["refusals"]);
+}
+
+#[test]
+fn documented_limits_routes_and_methods_match_the_code() {
+    run_script("manual/tables.py", "import json", &["limits", "routes", "methods"]);
 }
