@@ -7,6 +7,7 @@
 //! token ownership ([`shard_map`]).
 
 pub mod access;
+pub mod address;
 pub mod changes;
 pub mod codec;
 pub mod document;

@@ -3,7 +3,7 @@
 use std::{process::ExitCode, sync::LazyLock};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use galoo_cli::{Failure, output};
+use galoo_cli::{Failure, output, usage};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::{debug, generate, recover, serve, telemetry};
@@ -69,8 +69,10 @@ fn command() -> clap::Command {
 
 /// Parses the process's arguments and runs the command.
 pub fn run() -> ExitCode {
-    let matches = command().get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let cli = match command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
+        Ok(cli) => cli,
+        Err(error) => return usage::report(&error, &command()),
+    };
     let done = match cli.command {
         Command::Server(args) => serve::run(args),
         Command::Debug(command) => {
@@ -95,7 +97,7 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !matches!(failure, Failure::BrokenPipe | Failure::Check(_)) {
-                output::stderr_line(format_args!("galoo: {failure}"));
+                output::stderr_line(format_args!("galoo: {}", failure.explained()));
             }
             ExitCode::from(failure.exit_code())
         }

@@ -100,7 +100,7 @@ pub(super) struct ShardArgs {
     #[command(flatten)]
     data_dir: DataDirArgs,
     /// Shard id, such as 3
-    #[arg(long)]
+    #[arg(long, value_parser = |text: &str| galoo_cli::id(text, 's'))]
     shard: u64,
 }
 

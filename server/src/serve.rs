@@ -12,7 +12,7 @@ use galoo_node::{
     access::Security,
     lifecycle::{BootstrapError, DuplicateNode, data_dir::DataDirError, rejoin},
 };
-use galoo_proto::duration::duration_ms;
+use galoo_proto::{address, duration::duration_ms};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use tracing_subscriber::filter::LevelFilter;
@@ -96,6 +96,13 @@ pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
     telemetry::check_levels().map_err(|error| Failure::Refused(error.to_string()))?;
     telemetry::start_logs(LevelFilter::INFO, args.json);
     let config = config(&args).map_err(|error| Failure::Refused(error.to_string()))?;
+    // A single node or a member of a cluster can run with such an address, so it is no error.
+    for addr in config.node.join.iter().chain(&config.node.grpc_advertised) {
+        if let Some(mistake) = address::mistake(addr) {
+            warn!("no node can be reached at {addr}: {mistake}");
+        }
+    }
+
     let threads = Threads::new()?;
     let served = threads.block_on(serve(config, &args, &threads));
     drop(threads);

@@ -32,7 +32,7 @@ use galoo_proto::{
 use serde_json::json;
 
 use self::idempotency::{KeyArgs, SumArgs};
-use super::{Connection, Failure, game_name::GameFlag, output, time};
+use super::{Connection, Failure, doubts, game_name::GameFlag, output, time};
 
 /// Returns a parser for player ids. Unlike clap's own error for invalid UTF-8, its error names the argument.
 pub(super) fn player_id() -> impl TypedValueParser<Value = String> {
@@ -49,6 +49,7 @@ pub struct AppendArgs {
     #[arg(value_parser = player_id())]
     player: String,
     /// Event type
+    #[arg(value_parser = doubts::event_type)]
     event_type: String,
     /// Event properties, as a JSON object
     #[arg(long, default_value = "{}")]
@@ -173,7 +174,8 @@ async fn read_cells(client: &Client, mut request: GetRequest) -> Result<Vec<Cell
 }
 
 pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
-    let (family, qualifier) = cell_name(&args.cell.unwrap_or_default());
+    let cell = args.cell.unwrap_or_default();
+    let (family, qualifier) = cell_name(&cell);
     let qualifiers = (args.from.is_some() || args.to.is_some())
         .then(|| QualifierRange { from: args.from.unwrap_or_default(), to: args.to.unwrap_or_default() });
     let request = GetRequest {
@@ -190,6 +192,10 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
         ..GetRequest::default()
     };
     let cells = read_cells(&args.connection.connect().await?, request).await?;
+    if let Some(doubt) = doubts::about_cell(&cell).filter(|_| cells.is_empty()) {
+        doubts::warn(doubt);
+    }
+
     if args.connection.json {
         cells.iter().try_for_each(|cell| output::line(cell_json(cell)))
     } else {
@@ -393,6 +399,13 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
         let families = client.list_families(&args.game).await?;
         kind = families.iter().find(|declared| declared.name == family).map_or(kind, FamilyDefinition::kind);
     }
+    if let Some(doubt) = args.value.as_deref().filter(|_| kind == ValueKind::Any).and_then(doubts::about_value) {
+        doubts::warn(doubt);
+    }
+    if args.expires_at.is_some_and(|expires_ms| expires_ms.cast_signed() <= now_ms()) {
+        doubts::warn("--expires-at is in the past, so a value with this expiry cannot be read");
+    }
+
     let equals = args.if_equals.as_deref().map(|value| parse_value(value, kind)).transpose()?;
     let test = (args.if_absent.then_some(Test::Absent(null)))
         .or(args.if_exists.then_some(Test::Exists(null)))
@@ -452,7 +465,7 @@ pub struct ScanArgs {
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = time::any_ms)]
     to: Option<i64>,
     /// Read only events of this type; repeatable
-    #[arg(long = "type")]
+    #[arg(long = "type", value_parser = doubts::single)]
     event_types: Vec<String>,
     /// Filter by property: NAME=VALUE (or !=, <, <=, >, >=), NAME (exists) or !NAME (is absent); repeatable
     #[arg(long = "where", value_name = "CONDITION", value_parser = condition)]
@@ -474,6 +487,10 @@ pub struct ScanArgs {
 
 /// Parses a `--where` condition.
 fn condition(text: &str) -> Result<PropertyCondition, String> {
+    if let Some(doubt) = doubts::about_condition(text) {
+        doubts::warn(doubt);
+    }
+
     let null = i32::from(Null::Null);
     let found = text.find(['=', '!', '<', '>']).filter(|at| *at > 0);
     let Some(at) = found else {
@@ -517,9 +534,7 @@ fn print_events(events: &[StoredEvent], json: bool) -> std::io::Result<()> {
 pub(super) async fn scan(args: ScanArgs) -> Result<(), Failure> {
     let client = args.connection.connect().await?;
     let (from_ms, to_ms) = (args.from, args.to);
-    if from_ms.zip(to_ms).is_some_and(|(from_ms, to_ms)| from_ms >= to_ms) {
-        output::stderr_line("warning: the time range is empty; --to is exclusive, and must be after --from");
-    }
+    doubts::check_range(from_ms, to_ms);
     let filter = Some(EventFilter { from_ms, to_ms, event_types: args.event_types, properties: args.conditions });
     let projection = args.properties.map(|properties| Projection { properties });
     let mut pages = match args.player {
@@ -559,7 +574,7 @@ pub struct TailArgs {
     #[arg(long = "player", value_name = "ID", value_parser = player_id())]
     players: Vec<String>,
     /// Follow only events of this type; may be repeated
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = doubts::single)]
     event_types: Vec<String>,
     /// Start at the first stored event instead of the next new one
     #[arg(long)]

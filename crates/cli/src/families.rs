@@ -22,6 +22,7 @@ pub enum FamilyCommand {
     #[command(after_help = "Example: galoo family set --game rpg inventory --versions 3 --ttl 30d --kind int")]
     Set {
         /// Family name, 1 to 64 bytes
+        #[arg(value_parser = crate::doubts::family)]
         name: String,
         /// Number of versions to keep per cell
         #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(CELL_VERSIONS_MAX)))]

@@ -62,7 +62,7 @@ pub struct DeclareArgs {
     connection: Connection,
     /// FAMILY:QUALIFIER for one cell, or FAMILY for each of its cells; append /MEMBER for each step into a JSON cell,
     /// and write ~1 for a / and ~0 for a ~ in a name (up to 4 columns)
-    #[arg(long = "column", value_name = "COLUMN", required = true)]
+    #[arg(long = "column", value_name = "COLUMN", required = true, value_parser = crate::doubts::cell)]
     columns: Vec<String>,
     /// Reject a write that repeats the values of another entry
     #[arg(long)]
@@ -113,7 +113,7 @@ pub struct QueryArgs {
     #[arg(long)]
     cursor: Option<String>,
     /// Also show the cells of this family (repeatable)
-    #[arg(long = "family", value_name = "FAMILY")]
+    #[arg(long = "family", value_name = "FAMILY", value_parser = crate::doubts::family)]
     families: Vec<String>,
 }
 

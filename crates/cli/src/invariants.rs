@@ -45,7 +45,7 @@ pub struct SetArgs {
     #[command(flatten)]
     target: GameAnd<NameOperand>,
     /// Covered cell; a family alone covers each of its cells separately
-    #[arg(long, value_name = "FAMILY[:QUALIFIER]")]
+    #[arg(long, value_name = "FAMILY[:QUALIFIER]", value_parser = crate::doubts::cell)]
     cell: String,
     /// Reject a write that takes the cell below this value
     #[arg(long, value_name = "N", allow_negative_numbers = true)]

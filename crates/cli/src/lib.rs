@@ -11,6 +11,7 @@
 //! | 4 | cluster unavailable or outcome unknown; repeating a write without `--idempotency-key` may apply it twice |
 
 mod access;
+mod advice;
 mod aliases;
 mod api_keys;
 mod backup;
@@ -21,6 +22,7 @@ mod compact;
 mod connection;
 mod data;
 mod demo;
+mod doubts;
 mod entity_kinds;
 mod escape;
 mod families;
@@ -48,13 +50,14 @@ mod sql;
 mod status;
 mod time;
 mod topics;
+pub mod usage;
 mod users;
 mod watch;
 
 use clap::Subcommand;
 use tonic::Code;
 
-pub use self::connection::Connection;
+pub use self::{connection::Connection, shards::id};
 
 /// The commands that are clients of a cluster.
 #[derive(Subcommand)]
@@ -255,6 +258,11 @@ impl From<galoo_client::Error> for Failure {
 }
 
 impl Failure {
+    /// Returns the message for standard error, with a next step if one is known.
+    pub fn explained(&self) -> String {
+        advice::explained(&self.to_string())
+    }
+
     /// Returns the exit code of the process.
     pub fn exit_code(&self) -> u8 {
         match self {

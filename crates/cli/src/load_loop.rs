@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
+use galoo_proto::duration::duration_ms;
 use serde::Serialize;
 use tonic::transport::{Channel, Endpoint};
 
@@ -25,11 +26,20 @@ pub struct Load {
     #[arg(long)]
     pub rate: Option<f64>,
     /// Duration of the measurement in seconds
-    #[arg(long, default_value_t = 10.0)]
+    #[arg(long, default_value_t = 10.0, value_parser = seconds)]
     pub seconds: f64,
     /// Duration of the warm-up before the measurement, in seconds
-    #[arg(long, default_value_t = 1.0)]
+    #[arg(long, default_value_t = 1.0, value_parser = seconds)]
     pub warm_up_seconds: f64,
+}
+
+/// Parses a number of seconds, or a duration with a unit as in the other commands.
+fn seconds(text: &str) -> Result<f64, String> {
+    if let Ok(seconds) = text.parse::<f64>() {
+        return Ok(seconds);
+    }
+    let ms = duration_ms(text).map_err(|expected| format!("{expected}, or a number of seconds"))?;
+    Ok(Duration::from_millis(ms).as_secs_f64())
 }
 
 /// The results of a benchmark.

@@ -198,6 +198,15 @@ fn is_same_addr(left: &str, right: &str) -> bool {
 
 async fn add(args: AddArgs) -> Result<(), Failure> {
     let AddArgs { addr, way: OperationArgs { dry_run, detach, connection } } = args;
+    if let Some(mistake) = galoo_proto::address::member_mistake(&addr) {
+        // The plan does not depend on the address, but the wait for the node would never end.
+        let message = format!("no node can join at {addr:?}: {mistake}");
+        if !dry_run {
+            return Err(Failure::Refused(message));
+        }
+        crate::doubts::warn(message);
+    }
+
     let client = connection.connect().await?;
     if dry_run {
         let status = client.status().await?;

@@ -50,10 +50,10 @@ pub struct IssueArgs {
     #[command(flatten)]
     target: GameAnd<TokenOperand>,
     /// Family that the client may read and watch; can be repeated
-    #[arg(long, value_name = "FAMILY")]
+    #[arg(long, value_name = "FAMILY", value_parser = crate::doubts::family)]
     read: Vec<String>,
     /// Family that the client may write, read and watch; can be repeated
-    #[arg(long, value_name = "FAMILY")]
+    #[arg(long, value_name = "FAMILY", value_parser = crate::doubts::family)]
     write: Vec<String>,
     /// Id that the client may append events for and merge into the player
     #[arg(long, value_name = "ID", value_parser = player_id())]

@@ -42,7 +42,7 @@ pub struct HistoryArgs {
     #[command(flatten)]
     target: GameAnd<PlayerOperand>,
     /// Show only this family
-    #[arg(long)]
+    #[arg(long, value_parser = crate::doubts::family)]
     family: Option<String>,
     /// Show only this cell of the family
     #[arg(long, requires = "family")]

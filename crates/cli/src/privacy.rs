@@ -31,7 +31,7 @@ pub struct ExportArgs {
     #[arg(long, conflicts_with = "player")]
     state: bool,
     /// With --state, export only this family; may be repeated
-    #[arg(long = "family", value_name = "NAME", conflicts_with = "player")]
+    #[arg(long = "family", value_name = "NAME", conflicts_with = "player", value_parser = crate::doubts::family)]
     families: Vec<String>,
     #[command(flatten)]
     game: GameFlag,
@@ -46,6 +46,7 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
     let Some(player_id) = args.player else {
         return export_state(&client, ExportStateRequest { game, families: args.families }).await;
     };
+    let mut is_empty = true;
     let mut pages = client.export_player(ExportPlayerRequest { game, player_id }).await?.boxed();
     while let Some(page) = pages.next().await {
         let page = page?;
@@ -55,9 +56,14 @@ pub(super) async fn export(args: ExportArgs) -> Result<(), Failure> {
         let rows = page.rollup_rows.iter().map(|row| format!(r#"{{"rollup_row":{}}}"#, row_json(row)));
         let scores = page.leaderboard_entries.iter().map(|entry| json!({"score": exported_json(entry)}).to_string());
         let records = page.records.iter().map(record_json);
-        let written =
-            cells.chain(scores).chain(records).chain(events).chain(rows).try_for_each(|line| writeln!(out, "{line}"));
+        let written = cells.chain(scores).chain(records).chain(events).chain(rows).try_for_each(|line| {
+            is_empty = false;
+            writeln!(out, "{line}")
+        });
         output::printed(written.and_then(|()| out.flush()))?;
+    }
+    if is_empty {
+        crate::doubts::warn("the game has no data about this player; ids are case-sensitive");
     }
     Ok(())
 }

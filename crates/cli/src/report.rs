@@ -61,6 +61,10 @@ pub(super) async fn run(args: ReportArgs) -> Result<(), Failure> {
         let types = session.types(statement).await?;
         results.push(QueryResult { title: title(statement), header, types, rows });
     }
+    if results.is_empty() {
+        crate::doubts::warn(format_args!("{} has no query, so the report is empty", args.file.display()));
+    }
+
     let name = args.file.file_stem().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
     let report = match args.format {
         Format::Csv => results.iter().map(csv).collect::<Vec<_>>().join("\r\n"),

@@ -104,7 +104,7 @@ pub struct MoveArgs {
 }
 
 /// Parses an id with an optional prefix letter, such as `s3` or `3`.
-pub(super) fn id(text: &str, letter: char) -> Result<u64, String> {
+pub fn id(text: &str, letter: char) -> Result<u64, String> {
     let number = text.strip_prefix(letter).unwrap_or(text);
     number.parse().map_err(|_| format!("expected an id such as {letter}3 or 3"))
 }
@@ -118,6 +118,9 @@ pub(super) async fn shard(command: ShardCommand) -> Result<(), Failure> {
         ShardCommand::List { game, connection } => {
             let mut shards = connection.connect().await?.status().await?.shards;
             shards.retain(|shard| game.as_ref().is_none_or(|game| shard.game == *game));
+            if let Some(game) = game.filter(|_| shards.is_empty()) {
+                crate::doubts::warn(format_args!("game {game:?} has no shards; `galoo game list` shows the games"));
+            }
             if connection.json {
                 return output::line(Value::from(shards.iter().map(shard_json).collect::<Vec<_>>()));
             }

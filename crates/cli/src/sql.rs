@@ -195,7 +195,7 @@ impl Session {
                     match self.run(&text).await {
                         Ok(()) => {}
                         Err(Failure::BrokenPipe) => return Err(Failure::BrokenPipe),
-                        Err(error) => output::stderr_line(error),
+                        Err(error) => output::stderr_line(error.explained()),
                     }
                     text.clear();
                 }

@@ -4,10 +4,12 @@ use std::ops::Range;
 
 use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime};
 
-use crate::output;
+use crate::{doubts, output};
 
 /// The Unix times in seconds from 2001 to 2286. As milliseconds, they are in the first months of 1970.
 const SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
+/// The years that a user may type in place of a date.
+const YEARS: Range<i64> = 2010..2100;
 /// The earliest time of player state, in 1973. A smaller number is probably in seconds.
 const STATE_MS_MIN: u64 = 100_000_000_000;
 
@@ -36,11 +38,22 @@ fn doubt(ms: i64) -> Option<String> {
     Some(format!("{read} is {read_text} UTC, because times are in milliseconds; for {meant_text}, pass {meant}"))
 }
 
-/// Parses any time into Unix milliseconds. A number that is probably in seconds is valid, but prints a warning.
+/// Describes a number of milliseconds that was probably meant as a year or as a date without hyphens.
+fn date_doubt(ms: i64) -> Option<String> {
+    let digits = if YEARS.contains(&ms) { ms * 10_000 + 101 } else { ms };
+    let year = Some(digits / 10_000).filter(|year| YEARS.contains(year))?;
+    let meant = format!("{year}-{:02}-{:02}", digits / 100 % 100, digits % 100);
+    let read_text = output::time_text(ms);
+    date(&meant)
+        .map(|_| format!("{ms} is {read_text} UTC, because times are in milliseconds; for a date, pass {meant}"))
+}
+
+/// Parses any time into Unix milliseconds. A number that is probably in seconds or a date is valid, but prints a
+/// warning.
 pub(crate) fn any_ms(text: &str) -> Result<i64, String> {
     let ms = parse(text)?;
-    if let Some(doubt) = text.parse().ok().and_then(doubt) {
-        output::stderr_line(format_args!("warning: {doubt}"));
+    if let Some(doubt) = text.parse::<i64>().ok().and_then(|ms| doubt(ms).or_else(|| date_doubt(ms))) {
+        doubts::warn(doubt);
     }
     Ok(ms)
 }
@@ -81,6 +94,16 @@ mod tests {
     fn a_date_is_midnight_but_not_an_exact_time() {
         assert_eq!((any_ms("2026-01-01"), recent_ms("2026-01-01")), (Ok(1_767_225_600_000), Ok(1_767_225_600_000)));
         assert!(exact_ms("2026-01-01").unwrap_err().contains("2026-01-01T00:00:00Z"));
+    }
+
+    #[test]
+    fn a_year_or_a_date_without_hyphens_is_doubtful() {
+        for (ms, meant) in [(2026, "2026-01-01"), (20_260_315, "2026-03-15")] {
+            assert!(date_doubt(ms).is_some_and(|doubt| doubt.ends_with(meant)), "{ms}");
+        }
+        for ms in [i64::MIN, 0, 2000, 20_261_301, 1_772_366_400_000, i64::MAX] {
+            assert_eq!(date_doubt(ms), None, "{ms}");
+        }
     }
 
     #[test]

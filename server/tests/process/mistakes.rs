@@ -154,3 +154,93 @@ fn a_mistake_in_a_time_an_address_or_a_name_gets_a_next_step() {
         assert!(!output.status.success() && stderr.contains(words), "{arguments:?}: {stderr}");
     }
 }
+
+/// A command line, its exit code, and a part of its standard error. `DIR` is a directory with the empty file `empty`.
+const MISTAKES: &[(&str, i32, &str)] = &[
+    // Usage
+    ("game create x --shards many", 2, "expected a whole number"),
+    ("game limit g 10k", 2, "expected a whole number"),
+    ("bench get --seconds soon", 2, "or a number of seconds"),
+    ("append g ann login", 2, "Example: galoo append --game"),
+    ("get g ann", 2, "Example: galoo get --game"),
+    ("game delete g", 2, "Commands: create, "),
+    // Names
+    ("game drop absent", 3, "`galoo game list`"),
+    ("sql --game absent -c SELECT", 3, "`galoo game list`"),
+    ("game create g", 3, "`galoo game alter`"),
+    ("game create MyGame", 3, "as in my_game"),
+    ("family drop --game g absent", 3, "`galoo family list`"),
+    ("entity-kind drop g absent", 3, "`galoo entity-kind list`"),
+    ("index drop g absent", 3, "`galoo index list`"),
+    ("invariant drop g absent", 3, "`galoo invariant list`"),
+    ("property drop --game g absent", 3, "`galoo property list`"),
+    ("leaderboard top g absent", 3, "`galoo leaderboard list`"),
+    ("rollup verify --game g absent", 3, "`galoo rollup list`"),
+    ("topic drop absent", 3, "`galoo topic list`"),
+    ("source pause absent --game g", 3, "`galoo source list`"),
+    ("sink pause absent --game g", 3, "`galoo sink list`"),
+    ("alert pause absent --game g", 3, "`galoo alert list`"),
+    ("schedule pause absent --game g", 3, "`galoo schedule list`"),
+    ("job wait --game g absent", 3, "`galoo job list`"),
+    ("user drop absent", 3, "`galoo user list`"),
+    ("key disable g absent", 3, "`galoo key list GAME`"),
+    ("node drain n9", 3, "`galoo node list`"),
+    ("shard split s99", 3, "`galoo shard list`"),
+    ("tail --game g --after s99:1 --until-now", 3, "`galoo shard list`"),
+    // Values
+    ("cluster init", 3, "a single node is ready"),
+    ("append --game g ann e --properties level=3", 3, "write them as in"),
+    ("token issue g ann --ttl 7d", 3, "pass at most 1d"),
+    ("node add n2", 3, "the port is missing"),
+    ("sql --game g -c SELECT --pg-addr http://127.0.0.1:0", 4, "without a scheme"),
+    ("sql --game g -c daily.sql", 3, "pass it on standard input"),
+    // Files
+    ("import --game g DIR/absent.csv", 3, "No such file or directory; check the path"),
+    ("report DIR --game g", 1, "Is a directory; name a file"),
+    ("status --certs-dir DIR/empty", 3, "name a directory"),
+    ("status --ca-cert DIR/empty", 3, "pass the ca.crt"),
+    ("backup list --from DIR/absent", 3, "`galoo backup status`"),
+    ("debug bundle --out DIR/absent/bundle.tar.gz", 1, "No such file or directory; check the path"),
+    // Valid, but probably not meant
+    ("append --game g ann e --time 20260101", 0, "for a date, pass 2026-01-01"),
+    ("append --game g ann {}", 0, "properties need --properties"),
+    ("family set --game g bag:gold", 0, "the family of the cell bag:gold is \"bag\""),
+    ("token issue g ann --read bag,mail", 0, "is taken as one name"),
+    ("invariant set g gold --cell bag.gold --floor 0", 0, "write bag:gold"),
+    ("get --game g ann bag.gold", 0, "write bag:gold"),
+    ("put --game g ann save:slot {level:3}", 0, "not valid JSON"),
+    ("put --game g ann save:old 1 --expires-at 2020-01-01T00:00:00Z", 0, "is in the past"),
+    ("scan --game g --where level==3", 0, "is taken literally"),
+    ("scan --game g --type login,logout", 0, "is taken as one name"),
+    ("export --game g Ann", 0, "no data about this player"),
+    ("shard list --game absent", 0, "has no shards"),
+    ("report DIR/empty --game g", 0, "has no query"),
+    ("node add 7400 --dry-run", 0, "the host is missing"),
+];
+
+#[test]
+fn a_beginners_mistake_gets_a_next_step_instead_of_a_raw_error() {
+    let node = Node::start();
+    node.run("game create g --shards 1", 0);
+    let dir = tempfile::tempdir().expect("directory");
+    std::fs::write(dir.path().join("empty"), "").expect("writes");
+
+    for &(line, code, words) in MISTAKES {
+        let (_, stderr) = node.run(&line.replace("DIR", dir.path().to_str().expect("UTF-8")), code);
+        let is_raw = ["os error", "invalid digit", "at path"].iter().any(|raw| stderr.contains(*raw));
+        assert!(stderr.contains(words) && !is_raw, "{line}: {stderr}");
+    }
+
+    let grpc = node.0.grpc().to_string();
+    let sql = |statement| vec!["sql", "--addr", &grpc, "--game", "g", "-c", statement];
+    for (arguments, words) in [
+        (sql("SELECT * FROM event"), "SHOW TABLES"),
+        (sql("SELECT * FROM events WHERE event_type = \"login\""), "single quotes"),
+        (sql("SELECT * FROM events WHERE event_time > 1767225600"), "write a time in quotes"),
+        (vec!["server", "--grpc", "localhost:0"], "expected IP:PORT"),
+    ] {
+        let output = support::galoo(&arguments);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && stderr.contains(words), "{arguments:?}: {stderr}");
+    }
+}

@@ -101,7 +101,7 @@ pub struct NewSink {
     #[arg(long, value_name = "LOCATION")]
     files: Option<String>,
     /// Deliver only events of this type; may be repeated
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = crate::doubts::single)]
     event_types: Vec<String>,
     /// Deliver the changes of tracked families instead of events
     #[arg(long, conflicts_with = "event_types")]

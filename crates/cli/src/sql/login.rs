@@ -35,6 +35,9 @@ impl Target {
     fn given(addr: &str) -> Result<Self, Failure> {
         let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let port = port.ok_or_else(|| Failure::Refused(format!("--pg-addr must be HOST:PORT, not {addr:?}")))?;
+        if addr.contains("://") {
+            return Err(Failure::Unreachable(format!("--pg-addr must be HOST:PORT without a scheme, not {addr:?}")));
+        }
         Ok(Self { hosts: vec![host(addr)], port, is_reported: false })
     }
 
