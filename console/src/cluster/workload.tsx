@@ -1,4 +1,4 @@
-// A game's running and slow statements, its jobs and its schedules.
+// A game's running and slow statements, its jobs and its schedules, and the node's other slow requests.
 import type { VNode } from "preact";
 import { sql } from "../api/game";
 import { DestructiveDialog, useDialogs } from "../manage/actions";
@@ -18,6 +18,7 @@ const STATEMENTS = "SELECT pid, username, client, began_at, seconds, query";
 /** Without a minimum duration, the page's own queries would come and go. */
 const RUNNING = `${STATEMENTS} FROM galoo.queries WHERE seconds >= 0.5 ORDER BY began_at`;
 const SLOW = `${STATEMENTS} FROM galoo.slow_queries ORDER BY began_at DESC LIMIT ${SLOW_MAX}`;
+const SLOW_REQUESTS = `SELECT * FROM galoo.slow_requests ORDER BY began_at DESC LIMIT ${SLOW_MAX}`;
 const JOBS = `SELECT name, state, statement, error, dry_run, submitted_by, created_at,
   selected, remaining, changed, rejected FROM galoo.jobs ORDER BY created_at DESC`;
 const SCHEDULES = `SELECT name, state, statement, error, timing, time_zone, owner, next_run, runs
@@ -40,6 +41,32 @@ const STATEMENT_COLUMNS: TableColumn<Row>[] = [
   ["User", ({ username }) => text(username)],
   ["Client", ({ client }) => text(client)],
   ["Statement", ({ query }) => code(query), "wide"],
+];
+
+/** The columns of `galoo.slow_requests` that hold a wait, and its cause. */
+const WAITS = [
+  ["admission_ms", "admission"],
+  ["election_ms", "an election"],
+  ["forwarding_ms", "another node"],
+  ["locks_ms", "locks"],
+  ["sync_ms", "log writes"],
+  ["apply_ms", "applying the log"],
+] as const;
+
+/** Describes a request's waits, from the longest. */
+function waits(row: Row): string {
+  const all = WAITS.map(([column, cause]) => ({ ms: approximate(row[column]) ?? 0, cause }));
+  const sorted = all.filter(({ ms }) => ms > 0).sort((left, right) => right.ms - left.ms);
+  return sorted.map(({ ms, cause }) => `${duration(ms)} for ${cause}`).join(", ") || "–";
+}
+
+const REQUEST_COLUMNS: TableColumn<Row>[] = [
+  ["Started (UTC)", (row) => time(row.began_at)],
+  ["Duration", ({ total_ms }) => duration(approximate(total_ms) ?? 0), "numeric"],
+  ["Protocol", ({ protocol }) => text(protocol)],
+  ["Call", ({ call }) => text(call)],
+  ["Outcome", ({ outcome }) => text(outcome)],
+  ["Waited", waits, "wide"],
 ];
 
 /** The first columns of a job and of a schedule. */
@@ -66,12 +93,13 @@ async function cancelStatement(game: string, { pid, began_at }: Row): Promise<vo
   if (!rows.length) throw new Error("The statement is no longer running on this node.");
 }
 
-export function WorkloadPage({ game, canAnalyze, canWrite }: PageProps): VNode {
+export function WorkloadPage({ game, canAnalyze, canWrite, isOperator }: PageProps): VNode {
   const useRows = (statement: string) => usePoll(game, (signal) => sql(game, statement, signal).then(toRows));
   const running = useRows(RUNNING);
   const slow = useRows(SLOW);
   const jobs = useRows(JOBS);
   const schedules = useRows(SCHEDULES);
+  const requests = usePoll(isOperator ? game : null, (signal) => sql(game, SLOW_REQUESTS, signal).then(toRows));
   const refresh = (): void => [running, jobs, schedules].forEach((loaded) => loaded.refresh());
   const { opener, current } = useDialogs(refresh);
   const { busy, error, run } = useAction();
@@ -153,12 +181,17 @@ ORDER BY ts DESC LIMIT 100`,
           ["", (row) => canAnalyze && scheduleAction(row), "numeric"],
         ])}
       </Panel>
-      <Panel
-        title="Slow statements"
-        note={`The latest ${SLOW_MAX} on this node that took a second or more. Other slow requests are in its log.`}
-      >
+      <Panel title="Slow statements" note={`The latest ${SLOW_MAX} on this node that took a second or more.`}>
         {table(slow, "No slow statements.", STATEMENT_COLUMNS)}
       </Panel>
+      {isOperator && (
+        <Panel
+          title="Slow requests"
+          note={`The latest ${SLOW_MAX} that this node has logged, in all games and protocols.`}
+        >
+          {table(requests, "No slow requests.", REQUEST_COLUMNS)}
+        </Panel>
+      )}
       {current}
     </>
   );

@@ -59,7 +59,16 @@ export function Shell({
 
   const content = (): VNode => {
     if (!page) return <Empty>This page does not exist.</Empty>;
-    const view = <page.View key={game} game={game} params={params} canAnalyze={canAnalyze} canWrite={canWrite} />;
+    const view = (
+      <page.View
+        key={game}
+        game={game}
+        params={params}
+        canAnalyze={canAnalyze}
+        canWrite={canWrite}
+        isOperator={isOperator}
+      />
+    );
     if (OPERATOR_PAGES.includes(page)) return isOperator ? view : <Empty>This page needs the operator role.</Empty>;
     if (!canRead) {
       return (

@@ -10,6 +10,8 @@ export interface PageProps {
   canAnalyze: boolean;
   /** The user may change the game's players. The server enforces this too. */
   canWrite: boolean;
+  /** The user may read the tables about the cluster. The server enforces this too. */
+  isOperator: boolean;
 }
 
 function current(): { page: string; params: Params } {

@@ -27,6 +27,9 @@ pageTest("statements and jobs are cancelled, and jobs and schedules are paused",
   await cancelled;
   await sees(panel(page, "Slow statements"), query);
 
+  // On a busy machine, any request can be slow.
+  await sees(panel(page, "Slow requests"), /^(No slow requests\.|Waited)$/);
+
   const hasState = (title: string, name: string, state: string) =>
     sees(panel(page, title).locator("tr", { hasText: name }).locator(".badge"), state);
   for (const [title, name, active] of [

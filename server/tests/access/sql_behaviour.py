@@ -161,7 +161,8 @@ def listings_show_only_what_the_client_may_see(world, operator):
         expect({*own, ("user", "roleless", None, None, None)} <= set(rows(operator, grants)), "all grants")
         tables = "SELECT table_name FROM information_schema.tables WHERE table_schema IN ('public', 'galoo')"
         expect_equal(rows(ingest, tables), [], "the tables of an ingest role")
-        expect_equal(set(rows(operator, tables)) - set(rows(analyst, tables)), {("nodes",), ("audit_log",)}, "tables")
+        of_operators = {("nodes",), ("slow_requests",), ("audit_log",)}
+        expect_equal(set(rows(operator, tables)) - set(rows(analyst, tables)), of_operators, "tables")
         cancel = f"SELECT pg_cancel_backend({ingest.info.backend_pid})"
         expect_equal((sqlstate(analyst, cancel), rows(operator, cancel)), ("42501", [(True,)]), "cancelling")
 

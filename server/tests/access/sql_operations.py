@@ -129,6 +129,7 @@ def query_rows():
         Row("Kind.Query", READ, "SELECT count(*) FROM galoo.jobs, galoo.job_rejections"),
         Row("Kind.Query", ANALYZE, "VERIFY ROLLUP per_hour"),
         Row("Kind.Query", OPERATE, "SELECT * FROM galoo.nodes"),
+        Row("Kind.Query", OPERATE, "SELECT count(*) FROM galoo.slow_requests"),
         Row("Kind.Query", OPERATE, "SELECT count(*) FROM galoo.audit_log"),
         Row("Kind.Refused", DESCRIBE, "VACUUM", "0A000"),
     ]

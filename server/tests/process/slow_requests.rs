@@ -75,4 +75,8 @@ fn a_write_that_waits_for_its_quorum_is_logged_with_the_phase_and_the_callers_tr
     };
     assert!(waited_ms(last("http"), &["sync_ms"]) >= 200 && field(last("http"), "traceparent") == TRACEPARENT, "{log}");
     assert!(waited_ms(last("redis"), &["sync_ms", "forwarding_ms"]) >= 200, "{log}");
+
+    let query = format!("SELECT protocol, sync_ms >= 200 FROM galoo.slow_requests WHERE traceparent = '{TRACEPARENT}'");
+    let rows = support::psql(node.pg.port(), "g", &query).expect("reads the table");
+    assert_eq!(rows, [[Some("http".to_owned()), Some("t".to_owned())]]);
 }

@@ -26,6 +26,8 @@ const SPANS_MAX: usize = 256;
 const SPAN_GAP_MAX: Duration = Duration::from_millis(2);
 /// The most lines per second. During an outage every request is slow.
 const LINES_PER_SECOND_MAX: u32 = 10;
+/// The logged requests that stay in memory. Older ones are forgotten.
+const RECENT_MAX: usize = 1_000;
 /// The length of a `traceparent` of version 0 (W3C Trace Context).
 const TRACEPARENT_BYTES: usize = 55;
 /// The calls that wait for other clients by design. Only their phases count against the threshold.
@@ -36,6 +38,8 @@ const WAITING_CALLS: [&str; 9] =
 static THRESHOLD_MS: AtomicU64 = AtomicU64::new(0);
 /// The start of the current second of the log, its lines, and the requests that it has omitted since the last line.
 static LINES: Mutex<Option<(Instant, u32, u64)>> = Mutex::new(None);
+/// The most recently logged requests, oldest first.
+static RECENT: Mutex<VecDeque<SlowRequest>> = Mutex::new(VecDeque::new());
 
 tokio::task_local! {
     static CURRENT: Option<Trace>;
@@ -56,6 +60,40 @@ pub enum Phase {
     Sync,
     /// The local replica's state machine.
     Apply,
+}
+
+/// A request in the log of slow requests, with its waits by [`Phase`].
+#[derive(Clone, Debug)]
+pub struct SlowRequest {
+    /// The start in Unix milliseconds, by this node's clock.
+    pub began_ms: u64,
+    /// The protocol, such as `http`.
+    pub protocol: &'static str,
+    /// The protocol's name of the call.
+    pub call: &'static str,
+    /// The outcome, such as `ok`.
+    pub outcome: &'static str,
+    /// The duration of the whole request.
+    pub total_ms: u64,
+    /// The wait in [`Phase::Admission`].
+    pub admission_ms: u64,
+    /// The wait in [`Phase::Election`].
+    pub election_ms: u64,
+    /// The wait in [`Phase::Forwarding`].
+    pub forwarding_ms: u64,
+    /// The wait in [`Phase::Locks`].
+    pub locks_ms: u64,
+    /// The wait in [`Phase::Sync`].
+    pub sync_ms: u64,
+    /// The wait in [`Phase::Apply`].
+    pub apply_ms: u64,
+    /// The caller's W3C Trace Context header.
+    pub traceparent: Option<Box<str>>,
+}
+
+/// Returns the latest requests that this process has logged as slow, oldest first.
+pub fn slow_requests() -> Vec<SlowRequest> {
+    RECENT.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
 }
 
 type Interval = (Phase, Instant, Instant);
@@ -198,21 +236,42 @@ pub(crate) fn log_if_slow(protocol: &'static str, call: &'static str, outcome: &
     let Some(omitted) = take_line() else { return };
 
     let ms = |phase| u64::try_from(trace.waited_ms(began, |other| other == phase)).unwrap_or(u64::MAX);
+    let total_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+    let request = SlowRequest {
+        began_ms: crate::unix_ms().saturating_sub(total_ms),
+        protocol,
+        call,
+        outcome,
+        total_ms,
+        admission_ms: ms(Phase::Admission),
+        election_ms: ms(Phase::Election),
+        forwarding_ms: ms(Phase::Forwarding),
+        locks_ms: ms(Phase::Locks),
+        sync_ms: ms(Phase::Sync),
+        apply_ms: ms(Phase::Apply),
+        traceparent: trace.0.traceparent.clone(),
+    };
     warn!(
         protocol,
         call,
         outcome,
-        total_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
-        admission_ms = ms(Phase::Admission),
-        election_ms = ms(Phase::Election),
-        forwarding_ms = ms(Phase::Forwarding),
-        locks_ms = ms(Phase::Locks),
-        sync_ms = ms(Phase::Sync),
-        apply_ms = ms(Phase::Apply),
-        traceparent = trace.0.traceparent.as_deref(),
+        total_ms,
+        admission_ms = request.admission_ms,
+        election_ms = request.election_ms,
+        forwarding_ms = request.forwarding_ms,
+        locks_ms = request.locks_ms,
+        sync_ms = request.sync_ms,
+        apply_ms = request.apply_ms,
+        traceparent = request.traceparent.as_deref(),
         omitted = (omitted > 0).then_some(omitted),
         "slow request"
     );
+
+    let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    if recent.len() == RECENT_MAX {
+        recent.pop_front();
+    }
+    recent.push_back(request);
 }
 
 /// Takes one of this second's lines, and returns the number of requests omitted before it.

@@ -32,7 +32,11 @@ use datafusion::{
     },
 };
 use futures::{StreamExt, stream};
-use galoo_node::{Node, NodeError, Verified, blocking, rollup_status, type_changes};
+use galoo_node::{
+    Node, NodeError, Verified, blocking, rollup_status,
+    trace::{self, SlowRequest},
+    type_changes,
+};
 use galoo_proto::{
     RollupId,
     admin::{NodeStatus, PropertyStatus, RollupStatus, ShardStatus, VerifyRollupRequest, VerifyRollupResponse},
@@ -241,6 +245,24 @@ fn queries() -> Vec<Column<Connection>> {
     ]
 }
 
+/// Returns the columns of `slow_requests`: the fields of this node's log of slow requests.
+fn slow_requests() -> Vec<Column<SlowRequest>> {
+    vec![
+        ("began_at", TIME, |request| optional_time(request.began_ms)),
+        ("protocol", DataType::Utf8, |request| text(request.protocol)),
+        ("call", DataType::Utf8, |request| text(request.call)),
+        ("outcome", DataType::Utf8, |request| text(request.outcome)),
+        ("total_ms", DataType::Int64, |request| int(request.total_ms)),
+        ("admission_ms", DataType::Int64, |request| int(request.admission_ms)),
+        ("election_ms", DataType::Int64, |request| int(request.election_ms)),
+        ("forwarding_ms", DataType::Int64, |request| int(request.forwarding_ms)),
+        ("locks_ms", DataType::Int64, |request| int(request.locks_ms)),
+        ("sync_ms", DataType::Int64, |request| int(request.sync_ms)),
+        ("apply_ms", DataType::Int64, |request| int(request.apply_ms)),
+        ("traceparent", DataType::Utf8, |request| text(request.traceparent.as_deref().unwrap_or_default())),
+    ]
+}
+
 fn verified() -> Vec<Column<VerifyRollupResponse>> {
     vec![
         ("buckets", DataType::Int64, |report| int(report.buckets)),
@@ -283,6 +305,7 @@ enum Table {
     Indexes,
     Queries,
     SlowQueries,
+    SlowRequests,
     Pipes(PipeTable),
     Ingest(IngestTable),
     Jobs,
@@ -294,7 +317,7 @@ enum Table {
 }
 
 /// The system tables by name.
-const TABLES: [(&str, Table); 27] = [
+const TABLES: [(&str, Table); 28] = [
     ("nodes", Table::Nodes),
     ("shards", Table::Shards),
     ("segments", Table::Segments),
@@ -304,6 +327,7 @@ const TABLES: [(&str, Table); 27] = [
     ("indexes", Table::Indexes),
     ("queries", Table::Queries),
     ("slow_queries", Table::SlowQueries),
+    ("slow_requests", Table::SlowRequests),
     ("topics", Table::Pipes(PipeTable::Topics)),
     ("topic_partitions", Table::Pipes(PipeTable::TopicPartitions)),
     ("sources", Table::Pipes(PipeTable::Sources)),
@@ -351,7 +375,7 @@ impl Table {
                 Audience::Filtered
             }
             Self::Jobs | Self::JobRejections => Audience::Game,
-            Self::Nodes | Self::AuditLog => Audience::Operators,
+            Self::Nodes | Self::SlowRequests | Self::AuditLog => Audience::Operators,
         }
     }
 
@@ -365,6 +389,7 @@ impl Table {
             Self::EntityKinds => schema_of(&entity_kinds()),
             Self::Indexes => schema_of(&indexes::columns()),
             Self::Queries | Self::SlowQueries => schema_of(&queries()),
+            Self::SlowRequests => schema_of(&slow_requests()),
             Self::Pipes(table) => table.schema(),
             Self::Ingest(table) => table.schema(),
             Self::Jobs => schema_of(&jobs::jobs()),
@@ -442,6 +467,7 @@ impl SystemTables {
                 });
                 batch_of(&queries(), &self.access.visible_sessions(sessions))
             }
+            Table::SlowRequests => batch_of(&slow_requests(), &trace::slow_requests()),
             Table::Pipes(_) | Table::Ingest(_) | Table::AuditLog => internal_err!("this table is read as a stream"),
             Table::Jobs => batch_of(&jobs::jobs(), &jobs::job_rows(&self.node, &self.game).await.map_err(failed)?),
             Table::JobRejections => internal_err!("this table is read as a stream"),
