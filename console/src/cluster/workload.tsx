@@ -71,7 +71,7 @@ const REQUEST_COLUMNS: TableColumn<Row>[] = [
 
 /** The first columns of a job and of a schedule. */
 const TASK_COLUMNS: TableColumn<Row>[] = [
-  ["Name", ({ name }) => <b>{text(name)}</b>],
+  ["Name", ({ name }) => <b class="task-name">{text(name)}</b>],
   ["State", ({ state }) => <StateBadge state={text(state)} />],
   [
     "Statement",
