@@ -172,6 +172,11 @@ pub trait Reader: Send + Sync {
         keys.iter().map(|key| self.get(family, key)).collect()
     }
 
+    /// Like [`Self::get_many`] for rows that will not be needed again soon. They neither use nor evict the row cache.
+    fn get_many_once(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.get_many(family, keys)
+    }
+
     /// Passes what [`Self::get`] would return to `visit` without copying it, if the row is in the row cache. Returns
     /// whether it was. `visit` runs under a lock of the cache, so it must be short and must not read the engine.
     fn visit_cached(&self, _family: Family, _key: &[u8], _visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {

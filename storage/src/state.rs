@@ -10,6 +10,7 @@ pub(crate) mod idempotency;
 pub(crate) mod invariants;
 pub(crate) mod locks;
 pub(crate) mod overflow;
+mod prefetch;
 pub(crate) mod preview;
 pub(crate) mod producers;
 pub(crate) mod read;

@@ -16,6 +16,7 @@ from harness import Tools, table
 DEFAULT = [
     "scans",
     "wide_ingest",
+    "bulk_state",
     "load",
     "rollup",
     "actives",

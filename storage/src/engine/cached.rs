@@ -113,6 +113,10 @@ impl Reader for CachedEngine {
         Ok(values)
     }
 
+    fn get_many_once(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.engine.get_many(family, keys)
+    }
+
     fn visit_cached(&self, family: Family, key: &[u8], visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {
         self.latest().visit(family, key, visit)
     }
@@ -215,6 +219,10 @@ impl Reader for CachedSnapshot {
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
         self.lookup().get_many(family, keys)
+    }
+
+    fn get_many_once(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.snapshot.get_many(family, keys)
     }
 
     fn visit_cached(&self, family: Family, key: &[u8], visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {

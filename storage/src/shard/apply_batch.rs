@@ -81,6 +81,8 @@ pub(crate) struct ApplyBatch {
     pub(crate) locks: LockTable,
     /// The players for whom the current command has stored events, if the shard has aliases.
     pub(crate) stored_players: Vec<String>,
+    /// A job whose part the current command has found to be sealed.
+    pub(crate) sealed_job: Option<u64>,
     /// Whether the batch must be written before the next command is evaluated.
     write_now: bool,
     /// Whether any command has been evaluated in this batch.
@@ -172,6 +174,7 @@ impl ApplyBatch {
             has_changed_indexes: false,
             locks,
             stored_players: Vec::new(),
+            sealed_job: None,
             write_now: false,
             has_commands: false,
             split: None,
@@ -310,13 +313,22 @@ impl ApplyBatch {
 
     /// Like [`ApplyBatch::get`] for each key, with one batched lookup.
     pub(crate) fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        let mut rows = self.engine.get_many(family, keys)?;
+        Ok(self.overlaid(family, keys, self.engine.get_many(family, keys)?))
+    }
+
+    /// Like [`ApplyBatch::get_many`], [without the row cache](Reader::get_many_once).
+    pub(crate) fn get_many_once(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        Ok(self.overlaid(family, keys, self.engine.get_many_once(family, keys)?))
+    }
+
+    /// Replaces the stored `rows` of `keys` that earlier commands in this batch have changed.
+    fn overlaid(&self, family: Family, keys: &[Vec<u8>], mut rows: Vec<Option<Vec<u8>>>) -> Vec<Option<Vec<u8>>> {
         for (key, row) in keys.iter().zip(&mut rows) {
             if let Some(changed) = self.rows.get(&self.batch, family, key) {
                 *row = changed.map(<[u8]>::to_vec);
             }
         }
-        Ok(rows)
+        rows
     }
 
     /// Returns whether an earlier command in this batch deleted the row with [`ApplyBatch::unset`].
@@ -412,6 +424,7 @@ impl ApplyBatch {
         self.state.version = self.state.version.max(self.format);
         self.state.hlc = self.hlc.0;
         self.has_commands = true;
+        self.sealed_job = None;
 
         let outcome = match item {
             ApplyItem::Part(append) => self.append(append)?,

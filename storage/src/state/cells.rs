@@ -24,12 +24,13 @@ use super::{
     cell_ops,
     families::CellRetention,
     invariants::{SumMarks, Sums},
+    prefetch::Prefetched,
     transitions::CellTransition,
 };
 use crate::{
     Result,
     cell::{CurrentCell, Header, NEVER, PastVersion, Version},
-    columns::value_kind,
+    columns::{PreviousWrite, value_kind},
     engine::{Direction, Family},
     key::{self, CellKey, Selection},
     leaderboard::entry::{Score, Standing},
@@ -37,8 +38,6 @@ use crate::{
     shard::{apply_batch::ApplyBatch, rejected},
 };
 
-/// The most cells of a write that are looked up together.
-const PREFETCH_CELLS_MAX: usize = 16;
 /// The average number of cells that a write recounts, if it [need not](ApplyBatch::may_skip_recount). Replicas must
 /// agree on it.
 const RECOUNTED_CELLS_PER_WRITE: u32 = 128;
@@ -161,6 +160,7 @@ impl Draft {
 }
 
 /// The cells that a command touches.
+#[derive(Default)]
 struct Drafts {
     by_key: BTreeMap<Vec<u8>, Draft>,
     /// The keys and rows of cells that were read ahead, until they become drafts.
@@ -328,7 +328,7 @@ impl ApplyBatch {
         let MutatePlayer { player_id, preconditions, mutations, events, properties, .. } = mutate;
         let write = PlayerWrite { player_id, preconditions, mutations, events };
         let mut sums = Sums::default();
-        let evaluated = match self.evaluate(&write, Evaluation::Checked(&mut sums))? {
+        let evaluated = match self.evaluate(&write, Evaluation::Checked(&mut sums), None)? {
             Ok(evaluated) => evaluated,
             Err(rejected) => return Ok(rejected),
         };
@@ -345,7 +345,8 @@ impl ApplyBatch {
 
         let first_seq = if write.events.is_empty() { 0 } else { self.state.last_seq + 1 };
         self.learn_properties(&properties);
-        let values = without_patched(&write, self.stage_write(&write, evaluated)?);
+        let values = without_patched(&write, self.stage_write(&write, evaluated, &mut PreviousWrite::default())?);
+        self.finish_job_rows(std::slice::from_ref(&write))?;
         let mutated = Mutated { version: self.hlc.0, values, duplicate: false, first_seq };
         Ok(Outcome { result: Some(outcome::Result::Mutated(mutated)) })
     }
@@ -355,6 +356,7 @@ impl ApplyBatch {
         &mut self,
         write: &PlayerWrite,
         evaluation: Evaluation<'_>,
+        prefetched: Option<Prefetched>,
     ) -> Result<Result<EvaluatedWrite, Outcome>> {
         let player = write.player_id.as_str();
         if matches!(evaluation, Evaluation::Checked(_))
@@ -368,8 +370,8 @@ impl ApplyBatch {
         {
             return Ok(Err(rejection));
         }
-        let row_key = key::row(self.keyspace, player);
-        let (mut header, mut drafts) = self.prefetch(&row_key, write)?;
+        let Prefetched { mut header, cells: prefetched } = prefetched.map_or_else(|| self.prefetch(write), Ok)?;
+        let mut drafts = Drafts { prefetched, ..Drafts::default() };
 
         let mut row_versions = RowVersions { current: 0, last_write: 0 };
         let first_of_row = write.preconditions.iter().position(is_of_row);
@@ -498,26 +500,6 @@ impl ApplyBatch {
         Ok(transitions)
     }
 
-    /// Reads a row's header and the first cells that a write names. They are usually in one block, which a batched
-    /// lookup finds only once.
-    fn prefetch(&self, row_key: &[u8], write: &PlayerWrite) -> Result<(Header, Drafts)> {
-        let tested = write.preconditions.iter().map(|condition| (&*condition.family, &*condition.qualifier));
-        let changed = write.mutations.iter().map(|mutation| (&*mutation.family, &*mutation.qualifier));
-        let mut keys = Vec::with_capacity(4);
-        for (family, qualifier) in tested.chain(changed).take(PREFETCH_CELLS_MAX) {
-            let cell = key::cell(self.keyspace, &write.player_id, family, qualifier);
-            if !family.is_empty() && !keys.contains(&cell) {
-                keys.push(cell);
-            }
-        }
-        keys.push(row_key.to_vec());
-
-        let mut rows = self.get_many(Family::Cells, &keys)?;
-        let header = self.live_header(rows.pop().flatten())?;
-        let prefetched = keys.into_iter().zip(rows).collect();
-        Ok((header, Drafts { by_key: BTreeMap::new(), prefetched, scanned: BTreeSet::new(), touched: BTreeSet::new() }))
-    }
-
     /// Checks the changed drafts against the invariants, and adds their changes to `sums`.
     fn check_drafts(&self, player: &str, drafts: &Drafts, sums: &mut Sums) -> Result<Option<Outcome>> {
         if self.invariants.invariants.is_empty() {
@@ -534,10 +516,19 @@ impl ApplyBatch {
     }
 
     /// Stores the cells and the events of an evaluated write, and returns the new value after each mutation.
-    pub(super) fn stage_write(&mut self, write: &PlayerWrite, evaluated: EvaluatedWrite) -> Result<Vec<Value>> {
+    /// The caller must then [finish its job rows](Self::finish_job_rows).
+    pub(super) fn stage_write<'w>(
+        &mut self,
+        write: &'w PlayerWrite,
+        evaluated: EvaluatedWrite,
+        previous: &mut PreviousWrite<'w>,
+    ) -> Result<Vec<Value>> {
         let EvaluatedWrite { values, effects, header, changed, kinds, transitions, claims, .. } = evaluated;
         self.update_indexes(&write.player_id, &transitions, &claims)?;
-        self.learn_columns(write, &kinds)?;
+        if !previous.has_same_columns(write, &kinds) {
+            self.learn_columns(write, &kinds)?;
+        }
+        *previous = PreviousWrite(Some((write, kinds)));
 
         let names_overflow = self.stage_overflow(write)?;
         if names_overflow || !changed.is_empty() {
@@ -554,7 +545,6 @@ impl ApplyBatch {
         self.log_transitions(&write.player_id, &transitions)?;
         changed.into_iter().for_each(|changed| self.store_cell(changed));
         write.events.iter().for_each(|event| self.store(event));
-        self.finish_job_rows(write)?;
         Ok(values)
     }
 

@@ -23,6 +23,8 @@
 
 pub(crate) mod apply;
 
+pub(crate) use self::apply::PreviousWrite;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,

@@ -27,9 +27,11 @@ use prost::Message;
 use super::{
     cells::{EvaluatedWrite, Evaluation, is_computed, without_patched},
     invariants::{SumMarks, Sums},
+    prefetch::BULK_WRITES_MAX,
 };
 use crate::{
     Error, Result,
+    columns::PreviousWrite,
     engine::Family,
     index::unique::claims_needed,
     key,
@@ -157,8 +159,9 @@ impl ApplyBatch {
         }
         let mut alias_changes = part.alias_changes.into_iter();
         let mut producer = part.producer.as_ref();
+        let mut previous = PreviousWrite::default();
         for (write, evaluated) in part.writes.iter().zip(writes) {
-            let values = self.stage_write(write, evaluated)?;
+            let values = self.stage_write(write, evaluated, &mut previous)?;
             if let Some(producer) = producer.take() {
                 let values = without_patched(write, values);
                 let mutated = Mutated { version: self.hlc.0, values, duplicate: false, first_seq };
@@ -168,6 +171,7 @@ impl ApplyBatch {
                 self.apply_alias_change(&write.player_id, change)?;
             }
         }
+        self.finish_job_rows(&part.writes)?;
 
         results.sort_by_key(|result| result.player);
         assert!(self.hlc.0 > last_prepare, "INV-T1: commit at {} after a prepare at {last_prepare}", self.hlc.0);
@@ -232,10 +236,11 @@ impl ApplyBatch {
         let write = intent.write.unwrap_or_default();
         let now = self.hlc;
         self.hlc = Hlc(record.version);
-        let evaluated = self.evaluate(&write, Evaluation::Prepared(&intent.computed))?;
+        let evaluated = self.evaluate(&write, Evaluation::Prepared(&intent.computed), None)?;
         let mut evaluated = evaluated.map_err(|_| Error::row("intent", "rejected after its commit"))?;
         evaluated.claims = intent.claims;
-        self.stage_write(&write, evaluated)?;
+        self.stage_write(&write, evaluated, &mut PreviousWrite::default())?;
+        self.finish_job_rows(std::slice::from_ref(&write))?;
         if let Some(change) = intent.alias_change {
             self.apply_alias_change(&write.player_id, change)?;
         }
@@ -345,11 +350,17 @@ impl ApplyBatch {
         let mut alias_changes = part.alias_changes.iter();
         let mut claims = part.claims.iter();
         let mut needed = Vec::new();
-        for (write, player) in part.writes.iter().zip(&part.players) {
+        let mut prefetched = Vec::new().into_iter();
+        for (position, (write, player)) in part.writes.iter().zip(&part.players).enumerate() {
+            if position.is_multiple_of(BULK_WRITES_MAX) {
+                let end = part.writes.len().min(position + BULK_WRITES_MAX);
+                prefetched = self.prefetch_bulk(&part.writes[position..end])?.into_iter();
+            }
+            let rows = prefetched.next();
             let check = |change| self.check_alias_change(&write.player_id, write.events.len(), change);
             let evaluated = match alias_changes.next().map(check).transpose()?.flatten() {
                 Some(rejection) => Err(rejection),
-                None => self.evaluate(write, Evaluation::Checked(&mut all.sums))?,
+                None => self.evaluate(write, Evaluation::Checked(&mut all.sums), rows)?,
             };
             let claims = claims.next().map_or_else(Vec::new, |row| row.claims.clone());
             let evaluated = match evaluated {

@@ -39,7 +39,7 @@ const CHUNK_BYTES: usize = 8 << 20;
 /// The size at which a write or a transaction ends. Together with one more cell and write, it fits in a request.
 const PART_BYTES: usize = BATCH_BYTES_MAX / 8;
 /// Maximum number of transactions in flight.
-const CONCURRENT_MAX: usize = 4;
+const CONCURRENT_MAX: usize = 8;
 
 /// The number and the text of a line.
 type Origin = (u64, Vec<u8>);

@@ -267,28 +267,39 @@ impl ApplyBatch {
     }
 
     /// Returns the rejection of a write that has the marker of a row that is not pending.
-    pub(crate) fn check_job_markers(&self, write: &PlayerWrite) -> Result<Option<Outcome>> {
-        for (job, slot) in write.mutations.iter().filter_map(marked).filter(|_| self.format >= 12) {
+    pub(crate) fn check_job_markers(&mut self, write: &PlayerWrite) -> Result<Option<Outcome>> {
+        if self.format < 12 {
+            return Ok(None);
+        }
+        for (job, slot) in write.mutations.iter().filter_map(marked) {
             let key = key::job_row(self.keyspace, RowKind::JobRow, job, &write.player_id, slot);
-            let is_sealed = self.job_part(job)?.is_some_and(|part| part.phase() == Phase::Sealed);
+            let is_sealed =
+                self.sealed_job == Some(job) || self.job_part(job)?.is_some_and(|part| part.phase() == Phase::Sealed);
             if !is_sealed || self.get(Family::Producers, &key)?.is_none() {
                 return Ok(Some(rejected(Reason::PreconditionFailed, 0, "the job's row is not pending".to_owned())));
             }
+            self.sealed_job = Some(job);
         }
         Ok(None)
     }
 
-    /// Deletes the rows whose markers a write has, and counts them as changed.
+    /// Deletes the rows whose markers the writes have, and counts them as changed.
     ///
     /// The job may have been closed between the prepare of a transaction and its resolution. The row still counts.
-    pub(crate) fn finish_job_rows(&mut self, write: &PlayerWrite) -> Result<()> {
+    pub(crate) fn finish_job_rows(&mut self, writes: &[PlayerWrite]) -> Result<()> {
         if self.state.jobs_hlc == 0 {
             return Ok(());
         }
-        for (job, slot) in write.mutations.iter().filter_map(marked) {
-            let Some(mut part) = self.job_part(job)? else { continue };
-            self.unset(Family::Producers, key::job_row(self.keyspace, RowKind::JobRow, job, &write.player_id, slot));
-            part.counts.get_or_insert_default().changed += 1;
+        let mut markers = Vec::new();
+        for write in writes {
+            markers.extend(write.mutations.iter().filter_map(marked).map(|(job, slot)| (job, &write.player_id, slot)));
+        }
+        for rows in markers.chunk_by(|left, right| left.0 == right.0) {
+            let Some(mut part) = self.job_part(rows[0].0)? else { continue };
+            for (job, player, slot) in rows {
+                self.unset(Family::Producers, key::job_row(self.keyspace, RowKind::JobRow, *job, player, *slot));
+            }
+            part.counts.get_or_insert_default().changed += rows.len() as u64;
             self.put_job_part(part);
         }
         Ok(())

@@ -157,7 +157,7 @@ impl View {
                     cells.map(|(family, qualifier)| key::cell(self.keyspace, &row.player_id, family, qualifier)),
                 );
             }
-            let stored = match self.reader.get_many(Family::Cells, &keys) {
+            let stored = match self.reader.get_many_once(Family::Cells, &keys) {
                 // Unexpectedly large cells can exceed the size limit of a response.
                 Err(Error::Remote(_)) if next.len() > 1 => break,
                 stored => stored?,

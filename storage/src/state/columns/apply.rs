@@ -16,6 +16,24 @@ use crate::{
     shard::{apply_batch::ApplyBatch, done},
 };
 
+/// The previous write of a command, and the kinds with which it is in the catalog. The writes of an import or a job
+/// nearly all have the same columns.
+#[derive(Default)]
+pub(crate) struct PreviousWrite<'w>(pub(crate) Option<(&'w PlayerWrite, Vec<Option<Kinds>>)>);
+
+impl PreviousWrite<'_> {
+    /// Returns whether `write` would add nothing more to the catalog.
+    pub(crate) fn has_same_columns(&self, write: &PlayerWrite, kinds: &[Option<Kinds>]) -> bool {
+        let Some((previous, previous_kinds)) = &self.0 else { return false };
+        let mut pairs = previous.mutations.iter().zip(&write.mutations).zip(kinds);
+        previous_kinds == kinds
+            && IdGroup::of_id(&previous.player_id) == IdGroup::of_id(&write.player_id)
+            && pairs.all(|((old, new), kind)| {
+                kind.is_none() || (old.family == new.family && old.qualifier == new.qualifier)
+            })
+    }
+}
+
 impl ApplyBatch {
     /// Adds the cells of a write to the catalog. `kinds` has the kind of each mutation's final value, if there is one.
     pub(crate) fn learn_columns(&mut self, write: &PlayerWrite, kinds: &[Option<Kinds>]) -> Result<()> {
