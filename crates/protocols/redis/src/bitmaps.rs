@@ -132,6 +132,10 @@ fn bitpos(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error> {
     let wanted @ (0 | 1) = integer(&args[2])? else {
         return Err(Error::fixed("ERR The bit argument must be 1 or 0."));
     };
+    // Unlike in BITCOUNT, Redis checks the unit before the end.
+    if let [first, _, unit] = &args[3..] {
+        Span::parse(&[first.clone(), first.clone(), unit.clone()])?;
+    }
     let span = Span::parse(&args[3..])?;
     let Some(value) = context.string(&args[1])? else { return Ok(Reply::Integer(-wanted)) };
     let offsets = span.offsets(&value);
@@ -312,6 +316,7 @@ mod tests {
             BITCOUNT k => :2
             BITCOUNT k 10 -1 BIT => :1
             BITPOS k 1 2 => :23
+            BITPOS k 1 0 x y => -ERR syntax error
             BITPOS k 0 9 9 BIT => :-1
             BITOP NOT n k => :3
             BITOP OR n n k => :3
