@@ -15,5 +15,6 @@ pub(crate) mod preview;
 pub(crate) mod producers;
 pub(crate) mod read;
 mod retirement;
+mod row_header;
 pub(crate) mod transactions;
 pub(crate) mod transitions;

@@ -12,7 +12,7 @@ pub(super) const BULK_WRITES_MAX: usize = 256;
 /// The size of a row above which a bulk change does not read its cells ahead, which bounds the memory.
 const BULK_ROW_BYTES_MAX: u64 = 64 << 10;
 
-/// What has been read for one write.
+/// The prefetched header and cells of one write.
 pub(super) struct Prefetched {
     /// The [live header](ApplyBatch::live_header).
     pub(super) header: Header,
