@@ -215,6 +215,8 @@ def cells_in_sql(binary):
             ("UPDATE state_cells SET kind = 'bool' WHERE family = 's'", "22000"),
             ("UPDATE state_cells SET expires_at = 5 WHERE family = 's'", "42804"),
             ("UPDATE state SET kind = 'int' WHERE family = 's'", "42703"),
+            ("SELECT expires_at FROM state_cells AS OF '-1 ms'", "0A000"),
+            ("SELECT count(kind) > 0 FROM state_cells AS OF '-1 ms'", [(True,)]),
             ("UPDATE state_cells SET value = 'far', kind = 'string' WHERE family = 's' AND kind = 'float'", "UPDATE 1"),
             ("CREATE VIEW kinds AS SELECT kind FROM state_cells WHERE family = 's'", "CREATE VIEW"),
             ("SELECT * FROM kinds", [("string",)]),

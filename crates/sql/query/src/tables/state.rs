@@ -311,6 +311,12 @@ impl StateTable {
             excluded_prefixes,
             families: self.families(filters).map(|texts| Texts { texts }),
         };
+        // A read of the past has no expiry for a value that has since been replaced, and null would mean "never".
+        if self.as_of.is_some() && scan.columns.iter().any(|column| column.source() == Source::Expiry) {
+            let message = "AS OF is not supported for expires_at; select the other columns of state_cells";
+            return Err(DataFusionError::NotImplemented(message.to_owned()));
+        }
+
         let views = scan::of_players(&self.views, scan.players.as_ref());
         // A node of an earlier release would take these columns for the player's id, so this node reads all shards.
         if scan.columns.iter().any(|column| matches!(column.source(), Source::Kind | Source::Expiry)) {
