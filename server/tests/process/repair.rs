@@ -147,6 +147,11 @@ fn a_compaction_returns_the_space_of_deleted_state() {
 }
 
 #[test]
+fn a_compaction_waits_for_a_lagging_replica() {
+    run_state("lagging_replica");
+}
+
+#[test]
 #[ignore = "full tier: a dead node and a restore"]
 fn state_moves_after_a_split_an_erasure_a_dead_node_and_a_restore() {
     run_state("faults");

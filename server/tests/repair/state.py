@@ -3,6 +3,7 @@
 import base64
 import json
 import random
+import signal
 import tempfile
 import time
 from pathlib import Path
@@ -275,6 +276,28 @@ def space(binary):
         wait_until(lambda: compacted_bytes() < before / 10, "the return of the space", poll_seconds=1)
 
 
+def lagging_replica(binary):
+    with running(binary, 3) as cluster:
+        # The command asks the nodes in the order of their ids.
+        lagging, _, leader = sorted(cluster.nodes, key=lambda node: node.id)
+        event = {"event_type": "noise", "event_time": 1_777_629_600_000}
+        events = ({**event, "player_id": f"p{n}", "noise": random.randbytes(1024).hex()} for n in range(2_000))
+        path = cluster.scratch / "events.ndjson"
+        path.write_text("".join(json.dumps(event) + "\n" for event in events))
+
+        # The replica sometimes catches up before the request arrives.
+        for game in ["a", "b", "c"]:
+            cluster.cli("game", "create", game, "--shards", "4", node=leader)
+            cluster.lead_all(game, leader)
+            lagging.process.send_signal(signal.SIGSTOP)
+            try:
+                cluster.cli("import", "--game", game, str(path), node=leader)
+            finally:
+                lagging.process.send_signal(signal.SIGCONT)
+            sizes = [node["segment_bytes"] for node in cluster.cli("compact", "--game", game, node=leader)]
+            expect(min(sizes) > 0.99 * max(sizes), f"a replica has left out events: {sizes}")
+
+
 def faults(binary):
     with running(binary, 4) as cluster:
         cluster.cli("game", "create", "g", "--shards", "4", "--groups", "4")
@@ -296,4 +319,4 @@ def faults(binary):
 
 
 if __name__ == "__main__":
-    run_scenarios(round_trip, tables, leaderboards, rollbacks, cells_in_sql, dry_runs, space, faults)
+    run_scenarios(round_trip, tables, leaderboards, rollbacks, cells_in_sql, dry_runs, space, lagging_replica, faults)

@@ -5,15 +5,17 @@
 //! work.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard},
 };
 
-use galoo_consensus::GroupId;
+use futures::future::join_all;
 use galoo_proto::{Seq, ShardId, admin::CompactResponse};
 use galoo_storage::view::Source;
+use tokio::time::timeout;
+use tracing::warn;
 
-use crate::{Maintenance, NodeError};
+use crate::{Maintenance, NodeError, node::DEADLINE};
 
 /// The manual compactions that are running, or have failed, on this node.
 #[derive(Debug, Default)]
@@ -64,14 +66,24 @@ impl ManualCompactions {
 }
 
 impl Maintenance {
-    /// Starts compacting this node's replicas of a game, up to their current last event.
+    /// Starts compacting this node's replicas of a game, with every write that was acknowledged before the call.
+    ///
+    /// A replica that does not catch up in time counts as failed, and does not keep the others from being compacted.
     pub async fn begin_manual_compaction(&self, game: &str) -> Result<(), NodeError> {
-        for shard in self.reads.list_local_shards(game).await? {
-            // An empty job makes a follower apply the committed entries that it is still batching.
-            self.local.driver().with_machine(GroupId(shard.0), |_| ()).await;
-        }
+        let catch_up = |shard| async move {
+            let barrier = timeout(DEADLINE, self.reads.dispatcher.wait_for_barrier(shard)).await;
+            (!matches!(barrier, Ok(Ok(_)))).then_some(shard)
+        };
+        let lagging = join_all(self.reads.list_local_shards(game).await?.into_iter().map(catch_up)).await;
+        let lagging: BTreeSet<_> = lagging.into_iter().flatten().collect();
+
         for view in self.reads.open_replica_views(game).await? {
             self.manual_compactions.begin(view.shard(), Seq(view.state().last_seq));
+            if lagging.contains(&view.shard()) {
+                warn!(shard = %view.shard(), "not compacting a replica that has no leader or is far behind");
+                self.manual_compactions.failed(view.shard());
+                continue;
+            }
             self.purges.begin(&view);
             self.local.store().changes.notify_major_change(view.shard());
         }
