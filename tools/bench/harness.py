@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from tables import print_table, spread
 
 # A node's configuration with which what was imported becomes segments at once.
 SETTLED = """
@@ -39,15 +40,12 @@ class Figure:
 
 def table(figures):
     """Prints the figures; returns whether one missed its goal."""
-    print(f"{'figure':50}{'goal':>8}{'median':>12}{'min':>12}{'max':>12}{'repeats':>9}  result")
+    rows = []
     for figure in figures:
-        median = statistics.median(figure.values)
         result = "" if figure.goal is None else "missed" if figure.missed() else "met"
         goal = "" if figure.goal is None else f"{figure.goal[0]} {figure.goal[1]:g}"
-        least, most = min(figure.values), max(figure.values)
-        places = 0 if most >= 1_000 else 2 if most >= 1 else 3
-        numbers = "".join(f"{value:12,.{places}f}" for value in (median, least, most))
-        print(f"{figure.name:50}{goal:>8}{numbers}{len(figure.values):9}  {result}")
+        rows.append([figure.name, spread(figure.values), str(len(figure.values)), goal, result])
+    print_table("Figures.", ["figure", "median (min-max)", "repeats", "goal", "result"], rows)
     return any(figure.missed() for figure in figures)
 
 

@@ -22,6 +22,8 @@ from tables import spread
 PAYLOADS = 100_000
 # Sampling spreads the payloads over the first two million lines of the data.
 PAYLOAD_LINE_STEP = 20
+# The fields that the load generator sets itself.
+ENVELOPE = ("player_id", "event_type", "event_id", "ts_ms", "event_time_ms")
 CHECKOUT = Path(__file__).resolve().parents[2]
 
 
@@ -80,15 +82,18 @@ def write_payloads(tools: Tools, path: Path) -> str:
         source, command = f"real events from {os.path.basename(tools.data)}", ["zstd", "-dcfq", tools.data]
         step = PAYLOAD_LINE_STEP
     else:
-        source, command = f"SIMULATED events, because {tools.data} is missing", [tools.workload, f"--events={PAYLOADS}"]
+        source, command = "events of the reference game", [tools.workload, "reference"]
         step = 1
     count = 0
     with subprocess.Popen(command, stdout=subprocess.PIPE) as reader, path.open("w") as output:
         assert reader.stdout
         for line in itertools.islice(reader.stdout, 0, PAYLOADS * step, step):
             event = json.loads(line)
+            # The soak benchmark checks the revenue against its own purchases.
+            if "price" in event:
+                continue
             kind = json.dumps(event["event_type"])[1:-1]
-            properties = {key: value for key, value in event.items() if key not in ("player_id", "ts_ms", "event_type")}
+            properties = {key: value for key, value in event.items() if key not in ENVELOPE}
             output.write(f"{kind}\t{json.dumps(properties, separators=(',', ':'))}\n")
             count += 1
         reader.kill()
@@ -100,7 +105,8 @@ def write_payloads(tools: Tools, path: Path) -> str:
 class LoadGenerator:
     """The load generator for one data set, in which the first `active` of the players have 200 events each.
 
-    `payloads` is the text of the load generator's `-payloads`, and by default a sample of `tools.data`.
+    `payloads` is the text of the load generator's `-payloads`, and by default a sample of `tools.data`, or of the
+    reference game if that file does not exist.
     """
 
     def __init__(self, tools: Tools, folder: str, players: int, active: int, payloads: str | None = None) -> None:

@@ -2,7 +2,7 @@
 
 Usage: timelines.py GALOO GALOO_BENCH [--quick] [--only steady,reads,history,ingest] [--baseline GALOO]
 
-Every part uses one node with default settings, real payloads, and batches of 100 events that mix players.
+Every part uses one node with default settings, and batches of 100 events that mix players.
 
 - steady: a million players send 50,000 events a second for 15 minutes. Beside them run reads of a random player's
   newest 20 events, cell reads and a dashboard query on a rollup. Each minute is reported with the backlog.
