@@ -1,7 +1,7 @@
 //! Request routing: nodes that change address, shards that only some nodes store, and metadata changes that a node
 //! missed.
 
-use std::thread;
+use std::{collections::BTreeSet, thread};
 
 use galoo_proto::data::{GetManyRequest, GetRequest};
 use serde_json::Value;
@@ -81,6 +81,40 @@ fn lines(arguments: &[&str]) -> usize {
     let output = support::galoo(arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8_lossy(&output.stdout).lines().count()
+}
+
+/// A node that relays a shard must not also receive that shard's children, which it follows separately.
+#[test]
+fn a_tail_through_any_node_delivers_the_events_of_split_shards_once() {
+    let nodes = Nodes::formed(3);
+    let addrs = nodes.addrs();
+    let shard = |arguments: &[&str]| galoo(&[&["shard"], arguments, &["--addr", &addrs[0]]].concat()).expect("done");
+    galoo(&["game", "create", "g", "--shards", "1", "--replicas", "1", "--addr", &addrs[0]]).expect("created");
+    (0..12).for_each(|player| append(player, &addrs[0]));
+    // s2 gets two children, and one of them gets a child of its own.
+    for parent in ["s2", "s2", "s3"] {
+        shard(&["split", parent]);
+    }
+    (12..24).for_each(|player| append(player, &addrs[0]));
+
+    let expect_each_event_once = || {
+        for addr in &addrs {
+            // With a filter, a node relays each shard separately even if another node has the whole game.
+            for options in [&["--until-now"][..], &["--until-now", "--type", "login"], &["--limit", "24"]] {
+                let tail = ["tail", "--from-start", "--game", "g", "--json", "--addr", addr];
+                let output = support::galoo(&[&tail, options].concat());
+                assert!(output.status.success(), "{addr} {options:?}: {output:?}");
+                let events: Vec<_> = str::from_utf8(&output.stdout).expect("text").lines().collect();
+                assert_eq!((events.len(), BTreeSet::from_iter(&events).len()), (24, 24), "{addr} {options:?}");
+            }
+        }
+    };
+    expect_each_event_once();
+
+    // The node with the parent now lacks one of its children.
+    let holder = leader_of("g", &addrs[0]) + 1;
+    shard(&["move", "s3", "--from", &holder.to_string(), "--to", &(holder % 3 + 1).to_string()]);
+    expect_each_event_once();
 }
 
 /// Every node serves reads and writes of players and entire games, even if no node stores all of a game's shards.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures::{TryStreamExt, stream::FuturesUnordered};
 use galoo_proto::{
-    Seq, ShardId, TokenRange,
+    Seq, ShardId, Token, TokenRange,
     data::{ScanResponse, ShardPosition, TailRequest},
 };
 use galoo_storage::{
@@ -49,7 +49,7 @@ pub(super) struct TailRange {
     pub(super) through: Seq,
 }
 
-/// The value of `through` for an unbounded stream.
+/// The value of `through` for an unbounded stream, and of `after` for a shard that a [`Relay`] omits.
 const ENDLESS: Seq = Seq(u64::MAX);
 
 /// Converts a request into one range per requested shard.
@@ -159,6 +159,9 @@ impl Tail<'_> {
     /// Streams the requested events of one shard as they are applied. Returns what remains after a split or a move.
     async fn follow(self, wanted: TailRange) -> Result<Vec<TailRange>, Status> {
         let TailRange { shard, range, mut after, through } = wanted;
+        if after >= through {
+            return Ok(Vec::new());
+        }
         if !self.node.local().has_local_replica(shard) {
             self.pass_on(wanted).await?;
             return Ok(Vec::new());
@@ -238,9 +241,17 @@ impl Relay {
         let TailRange { shard, range, after, through } = wanted;
         let peer = relay_peer(node, shard, was_forwarded)?;
         let at = |seq: Seq| vec![ShardPosition { shard: shard.0, seq: seq.0 }];
+        let mut after = at(after);
+        if request.player_ids.is_empty() {
+            // The peer would also stream the shard's earlier children, which the caller follows separately. It has
+            // nothing to send for a shard that starts at the end.
+            let routed = node.dispatcher().game(&request.game).await?;
+            let others = routed.shards.iter().filter(|(_, other)| !range.contains(Token(other.start)));
+            after.extend(others.map(|(other, _)| ShardPosition { shard: other.0, seq: ENDLESS.0 }));
+        }
         let request = TailRequest {
             game: request.game.clone(),
-            after: at(after),
+            after,
             through: at(through),
             player_ids: players_in(&request.player_ids, range),
             event_types: request.event_types.clone(),
@@ -255,6 +266,7 @@ impl Relay {
         while let Some(mut page) = self.pages.message().await.map_err(|_| lost_relay(shard, None))? {
             // A node of release 0.2.0 ignores the filters.
             page.events.retain(|stored| self.request.selects(stored));
+            page.positions.retain(|position| position.seq != ENDLESS.0);
             if !page.events.is_empty() || !page.positions.is_empty() {
                 return Ok(Some(page));
             }
