@@ -232,6 +232,7 @@ class Guards(unittest.TestCase):
             "implicit galoo.Value.Value no longer accepts const char*",
             "revoke no longer accepts std::string_view",
             "is_untrusted changed",
+            "date_ms changed",
             "response_bytes_max changed",
         ]
         edits = [(f"include/galoo/{file}", old, new) for file, old, new in additions + changes]
