@@ -39,6 +39,13 @@ impl TokenRange {
         self.start <= *tokens.end() && (self.end == 0 || *tokens.start() < self.end)
     }
 
+    /// Returns the tokens that both ranges contain. The result may contain none.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        let last = self.end.wrapping_sub(1).min(other.end.wrapping_sub(1));
+        Self { start: self.start.max(other.start), end: last.wrapping_add(1) }
+    }
+
     /// Partitions the ring into `count` ranges whose lengths differ by at most one token.
     ///
     /// Panics if `count` is 0.
@@ -122,6 +129,16 @@ mod tests {
             let shards = (0..).map(ShardId);
             let map = ShardRanges::new(ranges.into_iter().zip(shards).collect()).expect("covers the ring");
             prop_assert!(map.find(Token(token)).1.contains(Token(token)));
+        }
+
+        #[test]
+        fn an_intersection_contains_the_tokens_of_both_ranges(bounds in [0u64..6, 0..6, 0..6, 0..6]) {
+            let left = TokenRange { start: bounds[0], end: bounds[1] };
+            let right = TokenRange { start: bounds[2], end: bounds[3] };
+            for token in (0..7).chain([u64::MAX]).map(Token) {
+                let is_in_both = left.contains(token) && right.contains(token);
+                prop_assert_eq!(left.intersection(&right).contains(token), is_in_both);
+            }
         }
     }
 

@@ -192,6 +192,41 @@ fn readers_omit_deleted_events_before_the_rebuild_starts() {
     }
 }
 
+#[test]
+fn a_deletion_that_is_pending_at_a_split_is_subtracted_once() {
+    for id in [BY_PLAYER, SUBTRACT, RECOMPUTE] {
+        let (mut game, mut oracle) = filled(id);
+        // This command names the tokens of all players, so each shard gets some that are not its own.
+        oracle.correct(&mut game, 1, None);
+        game.split(token(player(3)));
+        oracle.converge(&mut game);
+    }
+}
+
+#[test]
+fn a_scan_of_some_tokens_after_a_split_reads_only_those_that_the_shard_owns() {
+    let mut in_chunks = Game::new();
+    in_chunks.append_events(&(0..120u8).map(|at| event((at % PLAYERS, i64::from(at), 1))).collect::<Vec<_>>());
+    for mut game in [in_chunks, filled(BY_PLAYER).0] {
+        game.split(token(player(2)));
+        game.split(token(player(4)));
+        let bound = |rank: usize| if rank < PLAYERS.into() { token(player(rank)).0 } else { 0 };
+        for view in game.views() {
+            for ranks in (0..6).flat_map(|first| (first + 1..=6).map(move |end| first..end)) {
+                let tokens = TokenRange { start: bound(ranks.start), end: bound(ranks.end) };
+                let filter = Arc::new(EventFilter { tokens, ..EventFilter::default() });
+                let mut rows = 0;
+                for source in view.sources().expect("reads").iter() {
+                    let batches = view.source_batches(source, &Arc::from([Column::Seq]), &filter).expect("reads");
+                    rows += batches.map(|batch| batch.expect("reads").num_rows()).sum::<usize>();
+                }
+                let owned = ranks.clone().filter(|rank| view.range().contains(token(player(*rank))));
+                assert_eq!(rows, 20 * owned.count(), "the players {ranks:?} in {}", view.range());
+            }
+        }
+    }
+}
+
 /// A release without rebuilds leaves the state that this test has before `rebuild`.
 #[test]
 fn verification_detects_a_missed_erasure_and_a_rebuild_repairs_it() {

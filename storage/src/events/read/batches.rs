@@ -110,8 +110,7 @@ impl View {
         let narrowed = (drops || holds_others).then(|| {
             let start_ms = time_ms.start.max(read_ms.start);
             let time_ms = if drops { start_ms..time_ms.end.min(read_ms.end).max(start_ms) } else { time_ms.clone() };
-            let is_within = self.tokens.holds(&(filter.tokens.start..=filter.tokens.end.wrapping_sub(1)));
-            let tokens = if holds_others && !is_within { self.tokens } else { filter.tokens };
+            let tokens = if holds_others { filter.tokens.intersection(&self.tokens) } else { filter.tokens };
             Arc::new(EventFilter { time_ms, tokens, ..EventFilter::clone(filter) })
         });
         narrowed.unwrap_or_else(|| filter.clone())
