@@ -81,6 +81,9 @@ pub(crate) struct Archive {
     idle_since: Option<Instant>,
     /// For each running group without a position, the number of rounds that have found it so.
     unplaced_rounds: BTreeMap<u64, u32>,
+    /// The children of planned splits, until they have a position. Their ids can be below [`Piece::groups_from`], so
+    /// the nodes would otherwise take a child that has been merged meanwhile for an archived group, and remove its log.
+    expected_children: BTreeSet<u64>,
     /// When each game whose groups cannot be read began to fail.
     failing_since: BTreeMap<u64, Instant>,
 }
@@ -111,9 +114,17 @@ impl Archive {
     pub(crate) async fn open(node: Arc<Node>, repository: Repository, since_ms: u64) -> Result<Self> {
         let last = current_chain(&repository, since_ms).await?;
         let next = Piece { chain: last.map_or(since_ms, |(chain, _)| chain), ..Piece::default() };
-        let (unplaced_rounds, failing_since) = Default::default();
-        let mut archive =
-            Self { node, repository, next, next_bytes: 0, idle_since: None, unplaced_rounds, failing_since };
+        let (idle_since, unplaced_rounds, expected_children, failing_since) = Default::default();
+        let mut archive = Self {
+            node,
+            repository,
+            next,
+            next_bytes: 0,
+            idle_since,
+            unplaced_rounds,
+            expected_children,
+            failing_since,
+        };
         match last {
             None => archive.start_chain().await?,
             Some((chain, number)) => match archive.repository.piece(chain, number).await {
@@ -164,9 +175,17 @@ impl Archive {
         self.next.lagging = unavailable.into_iter().map(|game| (game, closed.0)).collect();
         games::learn(&mut self.next, &meta);
         self.unplaced_rounds.clear();
+        self.expect_children(&meta);
         self.write().await?;
         info!(chain, "log archive started");
         Ok(())
+    }
+
+    /// Adds the children of planned splits, and forgets those that have a position or were cancelled.
+    fn expect_children(&mut self, meta: &MetaState) {
+        self.expected_children.retain(|child| meta.shard(ShardId(*child)).is_some());
+        self.expected_children.extend(meta.shards().filter_map(|shard| Some(shard.planned?.shard)));
+        self.expected_children.retain(|child| !self.next.positions.contains_key(child));
     }
 
     /// Writes the next piece, and then lets the nodes remove its entries.
@@ -178,7 +197,9 @@ impl Archive {
         self.idle_since = self.next.log.runs.is_empty().then(Instant::now);
         (self.next.number, self.next.log, self.next_bytes) = (self.next.number + 1, Default::default(), 0);
         self.next.gaps.clear();
-        let positions = self.next.positions.clone().into_iter().collect();
+        // A child that has got a position since it was expected keeps that position, which comes last.
+        let expected = self.expected_children.iter().map(|child| (*child, 0));
+        let positions = expected.chain(self.next.positions.clone()).collect();
         peers::broadcast(
             &self.node,
             Request::Hold(LogHold { job: 0, positions, groups_from: self.next.groups_from, bytes_per_second: 0 }),
@@ -201,6 +222,7 @@ impl Archive {
         games::learn(&mut self.next, &meta);
         let mut failures = self.copy(&meta, &live, &log_status).await?;
         let ended = self.check_groups(&meta, &live, &log_status, &mut failures);
+        self.expect_children(&meta);
 
         // The meta group and the system game are needed for any restore, and so is a group whose game is unknown.
         self.track_failing_games(&failures);

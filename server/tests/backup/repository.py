@@ -1,6 +1,6 @@
 """Writes backups and the log archive from real clusters, and damages them.
 
-Usage: repository.py GALOO (incremental | resume | archive | gap | s3)
+Usage: repository.py GALOO (incremental | resume | archive | brief_shards | gap | s3)
 """
 
 import contextlib
@@ -183,6 +183,24 @@ def archive(binary):
         expect_equal(cluster.cli("backup", "schedule", "--off")["schedule"], None, "the schedule")
 
 
+def brief_shards(binary):
+    with running(binary, 1) as cluster:
+        repository = cluster.scratch / "backups"
+        cluster.cli("game", "create", "rpg", "--shards", "1")
+        cluster.cli("backup", "schedule", "--to", str(repository), "--every", "1h", "--keep", "1d")
+        wait_until(lambda: backups(cluster, repository), "the first backup")
+        parent = f"s{cluster.shards('rpg')[0]['shard']}"
+
+        # Some of these splits are planned during one round of the archive, and merged before the next.
+        for _ in range(12):
+            cluster.cli("shard", "split", parent)
+            child = max(shard["shard"] for shard in cluster.shards("rpg"))
+            cluster.cli("shard", "merge", f"s{child}", "--into", parent)
+        wait_for_archive(cluster, repository)
+        expect_equal(len(backups(cluster, repository)), 1, "the number of backups")
+        verify(cluster, repository)
+
+
 def gap(binary):
     with running(binary, 1, config=NO_BALANCER + "[storage]\nlog_bytes = 1048576\n") as cluster:
         repository, away = cluster.scratch / "backups", cluster.scratch / "away"
@@ -272,4 +290,4 @@ def s3(binary):
 
 
 if __name__ == "__main__":
-    run_scenarios(incremental, resume, archive, gap, s3)
+    run_scenarios(incremental, resume, archive, brief_shards, gap, s3)

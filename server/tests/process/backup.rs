@@ -26,6 +26,11 @@ fn the_archive_follows_changing_groups_and_old_backups_expire() {
 }
 
 #[test]
+fn a_shard_that_is_merged_just_after_its_split_leaves_no_gap_in_the_archive() {
+    run("brief_shards");
+}
+
+#[test]
 #[ignore = "full tier: waits for two outages of the store"]
 fn logs_are_retained_up_to_a_limit_and_a_gap_starts_a_backup() {
     run("gap");

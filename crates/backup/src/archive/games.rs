@@ -16,7 +16,8 @@ use crate::{
 
 /// Records the games of the current groups in `piece`, and forgets the groups that have ended.
 pub(super) fn learn(piece: &mut Piece, meta: &MetaState) {
-    piece.games.retain(|group, _| piece.positions.contains_key(group));
+    // A new group may be dropped before it has a position. Without its game, its gap would interrupt all games.
+    piece.games.retain(|group, _| piece.positions.contains_key(group) || *group >= piece.groups_from);
     let primaries = meta.shards().filter(|shard| shard.group == 0 && logs::may_omit(meta, shard.game));
     piece.games.extend(primaries.map(|shard| (shard.id, shard.game)));
 }
@@ -50,5 +51,19 @@ pub(super) fn confine(piece: &mut Piece, failures: &[ReadFailure], meta: &MetaSt
             piece.last_gap_ms = closed.millis();
         }
         piece.gaps.push(Gap { game, until_hlc, positions, abandoned, found_hlc: closed.0 });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dropped_group_keeps_its_game_until_it_has_ended() {
+        // Group 3 has ended, group 4 is being copied, and no round has copied group 7 yet.
+        let games = [(3, 10), (4, 10), (7, 11)].into();
+        let mut piece = Piece { games, positions: [(4, 9)].into(), groups_from: 7, ..Piece::default() };
+        learn(&mut piece, &MetaState::default());
+        assert_eq!(piece.games, [(4, 10), (7, 11)].into());
     }
 }
