@@ -1,7 +1,10 @@
 //! Restores the run's game from its backup repository, and reads the copy.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -41,6 +44,8 @@ pub(crate) enum Point {
 pub(crate) struct Restores {
     /// Each attempt needs a name of its own, because an earlier one may still complete.
     attempts: AtomicU64,
+    /// The games that attempts have created or may still create, and that are not known to be dropped.
+    copies: Mutex<Vec<String>>,
 }
 
 impl Restores {
@@ -56,12 +61,25 @@ impl Restores {
         let name = format!("{}_r{}", target.game, self.attempts.fetch_add(1, Ordering::Relaxed));
         let node = process.rng.next_below(target.nodes.len() as u64) as usize;
         let restored = process.call_within(TIMEOUT, "restore", id, restore(target, node, players, point, &name)).await;
-        // Without this, every later backup would contain all copies.
-        let drop_copy = async { Ok(target.client(node).await?.drop_game(&name).await?) };
-        if restored.is_ok() {
-            let _ = process.call("drop-copy", &name, drop_copy).await;
+        if !matches!(restored, Err(Failure::Definite(_))) {
+            self.copies().push(name);
         }
-        restored.map(drop)
+        restored?;
+
+        // Later backups would contain all copies. A copy that was restored while a node was down also has only one
+        // replica, so the cluster would never count as healthy again.
+        let copies = std::mem::take(&mut *self.copies());
+        for copy in copies {
+            let drop_copy = async { Ok(target.client(node).await?.drop_game(&copy).await?) };
+            if process.call("drop-copy", &copy, drop_copy).await.is_err() {
+                self.copies().push(copy);
+            }
+        }
+        Ok(())
+    }
+
+    fn copies(&self) -> MutexGuard<'_, Vec<String>> {
+        self.copies.lock().expect("copies lock poisoned")
     }
 }
 
