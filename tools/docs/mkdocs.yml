@@ -132,6 +132,7 @@ nav:
       - repository/CONTRIBUTING.md
       - repository/ARCHITECTURE.md
       - contributing/testing.md
+      - contributing/compatibility.md
       - contributing/chaos.md
       - Internals:
           - Overview and decisions: contributing/internals/README.md
