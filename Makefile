@@ -38,9 +38,11 @@ endif
 CARGO_FLAGS := --workspace --locked
 # Development builds may link a prebuilt RocksDB. Optimised builds compile it.
 ROCKSDB = .ci/rocksdb prebuilt
-CARGO = $(ROCKSDB) .ci/mirror .ci/cargo
-QUIET_CARGO = $(ROCKSDB) .ci/mirror .ci/quiet-cargo
-NEXTEST = $(ROCKSDB) .ci/mirror .ci/nextest
+# .ci/full-tier clears this, because it has its own copy of the sources.
+MIRROR := .ci/mirror
+CARGO = $(ROCKSDB) $(MIRROR) .ci/cargo
+QUIET_CARGO = $(ROCKSDB) $(MIRROR) .ci/quiet-cargo
+NEXTEST = $(ROCKSDB) $(MIRROR) .ci/nextest
 DEV_DIR := $(CARGO_TARGET_DIR)/debug
 TUNING_DIR := $(CARGO_TARGET_DIR)/tuning
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
@@ -49,7 +51,7 @@ RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 enabled = $(filter-out 0,$($(1)))
 
 .PHONY: help setup dev-binary demo tuning build dist sdks check lint rustdoc unit doctest test test-full bench clean
-.PHONY: console docs jepsen chaos crash-points sim fuzz
+.PHONY: console docs jepsen chaos known-bugs crash-points sim fuzz
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -58,7 +60,7 @@ help: ## list the targets
 prepare-%:
 	@.ci/phase 'install the tools: $*' .ci/setup $*
 
-setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, chaos, sdks, check, test (default), full, bench or dist
+setup: prepare-$(or $(LEVEL),test) ## install tools ahead of time; LEVEL=build, chaos, sdks, check, test (default), releases, full, bench or dist
 
 # Places the binary from directory $(1) at bin/galoo without copying it. A hard link is preferred, because a later build
 # in the shared target directory does not change it.
@@ -163,22 +165,59 @@ test: override T :=
 test: unit doctest ## run every kind of test with small case counts; with `make check`, this is the gate
 	@echo "make test: all tests passed"
 
-# The upgrade tests run the earlier releases. They are built once, before the tests, so as not to starve them.
-PREVIOUS_RELEASE := 1764012
-RELEASES := d188639 9544a2f $(PREVIOUS_RELEASE)
+# Release 0.4.0, from which the upgrade tests start.
+PREVIOUS_RELEASE := fbc1263
 
-# In CI, a test may skip a missing program only if GALOO_UNAVAILABLE names it.
-test-full: export GALOO_PGTOOLS_PYTHON ?= $(GALOO_CACHE)/pgtools/bin/python
-test-full: export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
-test-full: export GALOO_GODOT ?= $(GALOO_CACHE)/toolchains/godot/godot
-test-full: export GALOO_CPP_TOOLS ?= $(GALOO_CACHE)/toolchains/cpp/bin
-test-full: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
-test-full: export PATH := $(GALOO_CACHE)/toolchains/dotnet/lib/dotnet:$(PATH)
-test-full: prepare-full rustdoc docs ## run all tests with large case counts, or resume that; PARTS='1 2' of 12, SEED=n replays a run
-	@$(BUILD_TEST_PROGRAMS)
-	@.ci/phase 'build the tests' $(QUIET_CARGO) test $(CARGO_FLAGS) --no-run
-	for release in $(RELEASES); do tools/release/build $$release; done
-	@GALOO_UNAVAILABLE="$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")}" $(ROCKSDB) .ci/full-tier $(PARTS)
+# The suites of the full tier. These lists hold the beginnings of test names in server/tests/process and
+# jepsen/tests/suite. `guarantees` has every test that no list names.
+SUITES := guarantees ecosystem releases
+ECOSYSTEM_TESTS := access::real_clients_ backup::backups_go_to_an_object_store clients::copies_and_tables_go_ \
+	clients::spark_ cold::cold_segments_go_to_an_s3_store console:: http_api::openapi::generated_clients_ \
+	examples::(pipeline|churn|recommend|fraud|rewards|chat|experiment|weather|schedule|dbt|lakehouse|dashboard) \
+	kafka::(the_java_|spark_|responses_equal_) kafka_ecosystem:: postgres_tools::adbc_ redis_libraries:: \
+	sdks::(every_sdk_|the_csharp_|the_cpp_|the_godot_|the_game_client_|a_page_in_chromium_|released::)
+RELEASES_TESTS := compat:: cluster::upgrade:: chaos::upgrade:: tls::a_cluster_of_the_previous_release_
+KNOWN_BUGS_TESTS := chaos::known_bugs::
+
+# Expands to nextest's filter for the tests whose names begin with one of $(1).
+tests_named = ((binary_id(galoo-server::process) | binary_id(galoo-jepsen::suite)) \
+	& (none() $(foreach prefix,$(1),| test(/^$(prefix)/))))
+FILTER_guarantees = not $(call tests_named,$(ECOSYSTEM_TESTS) $(RELEASES_TESTS) $(KNOWN_BUGS_TESTS))
+FILTER_ecosystem = $(call tests_named,$(ECOSYSTEM_TESTS)) - $(FILTER_releases)
+FILTER_releases = $(call tests_named,$(RELEASES_TESTS))
+
+# Runs the tests of the filter $(1) in the full tier. With CI=true, a test that lacks a program fails unless $(2) names
+# the program.
+define run_full_tier
+@$(BUILD_TEST_PROGRAMS)
+@.ci/phase 'build the tests' $(QUIET_CARGO) test $(CARGO_FLAGS) --no-run
+@$(if $(SEED),PROPTEST_RNG_SEED=$(SEED)) GALOO_TEST_TIER=full CI=true GALOO_UNAVAILABLE="$(2)" \
+	.ci/phase 'run the tests' $(NEXTEST) full $(CARGO_FLAGS) --run-ignored all --filterset '$(1)'
+endef
+
+test-full: ## test a commit with large case counts, or resume that; SUITE=guarantees, ecosystem or releases; COMMIT=HEAD SEED=n
+	@.ci/full-tier '$(or $(COMMIT),HEAD)' $(or $(SUITE),$(SUITES))
+
+# .ci/full-tier makes these targets in its clone of the commit.
+.PHONY: $(SUITES:%=suite-%) ecosystem-tests
+suite-guarantees: prepare-test
+	$(call run_full_tier,$(FILTER_guarantees))
+
+suite-ecosystem: ecosystem-tests docs rustdoc
+
+ecosystem-tests: export GALOO_PGTOOLS_PYTHON ?= $(GALOO_CACHE)/pgtools/bin/python
+ecosystem-tests: export GALOO_WEED ?= $(GALOO_CACHE)/seaweedfs/bin/weed
+ecosystem-tests: export GALOO_GODOT ?= $(GALOO_CACHE)/toolchains/godot/godot
+ecosystem-tests: export GALOO_CPP_TOOLS ?= $(GALOO_CACHE)/toolchains/cpp/bin
+ecosystem-tests: export GALOO_ICEBERG_JAR ?= $(GALOO_CACHE)/jars/iceberg-spark-runtime.jar
+ecosystem-tests: export PATH := $(GALOO_CACHE)/toolchains/dotnet/lib/dotnet:$(PATH)
+ecosystem-tests: prepare-full
+	$(call run_full_tier,$(FILTER_ecosystem),$${GALOO_UNAVAILABLE-$$(cat "$(GALOO_CACHE)/unavailable")})
+
+# An old release is built before the tests, so as not to starve them.
+suite-releases: prepare-releases
+	tools/release/build $(PREVIOUS_RELEASE)
+	$(call run_full_tier,$(FILTER_releases))
 
 # OPTIONS="--quick" passes options to stores, growth, timelines, sdks, dashboards and soak. OPTIONS=--help lists them.
 bench: export GALOO_BENCH_OPTIONS := $(OPTIONS)
@@ -202,6 +241,10 @@ chaos: jepsen ## run every workload and fault on real clusters, in about an hour
 	previous=$$(tools/release/build $(PREVIOUS_RELEASE)); \
 	bin/galoo-jepsen suite --previous "$$previous" --seed $(or $(SEED),1) $(if $(TIME),--time $(TIME)) \
 		$(if $(OUT),--out "$(OUT)")
+
+known-bugs: prepare-test ## check that the chaos runner detects the bugs of releases 0.1.0 to 0.3.0, which it builds
+	for release in d188639 9544a2f 1764012; do tools/release/build $$release; done
+	$(call run_full_tier,$(call tests_named,$(KNOWN_BUGS_TESTS)))
 
 crash-points: export GALOO_TEST_TIER := full
 crash-points: prepare-build ## crash nodes at each kind of write; MINUTES=10 CUTS=40 (or all) FLIPS=20000 SEED=1
@@ -234,4 +277,5 @@ fuzz: prepare-build ## fuzz the decoders; SECONDS_EACH=60, ONLY=name selects tar
 	done
 
 clean: ## remove all build output, including the compiled dependencies and RocksDB
-	rm -rf bin dist "$(CARGO_TARGET_DIR)" "$(GALOO_CACHE)/source" "$(GALOO_CACHE)/rocksdb"
+	rm -rf bin dist "$(CARGO_TARGET_DIR)" "$(GALOO_CACHE)/source" "$(GALOO_CACHE)/rocksdb" \
+		"$(GALOO_CACHE)/full-tier/source" "$(GALOO_CACHE)/full-tier/target"

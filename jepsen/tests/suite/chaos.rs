@@ -165,19 +165,6 @@ fn ignored_syncs_are_detected() {
 }
 
 #[test]
-#[ignore = "full tier: builds and runs the previous release"]
-fn data_loss_after_a_clock_jump_is_detected_in_the_previous_release() {
-    let arguments = format!("--workload log --nemesis clock-jump --time 1s --binary {:?}", release("d188639"));
-    run(&arguments, 1).assert_found("lost-write");
-}
-
-#[test]
-#[ignore = "full tier: builds and runs the previous release"]
-fn inconsistent_snapshots_are_detected_in_the_previous_release() {
-    run(&format!("--workload snapshot --time 20s --binary {:?}", release("d188639")), 1).assert_found("torn-snapshot");
-}
-
-#[test]
 #[ignore = "full tier: takes two minutes"]
 fn pipes_survive_the_loss_of_a_zone_in_secure_mode() {
     run("--workload pipes --nemesis zone-loss,kill,split --nodes 5 --secure --cold --time 20s", 0);
@@ -193,16 +180,6 @@ fn the_log_archive_survives_a_replaced_node_in_secure_mode() {
 #[ignore = "full tier: takes a minute"]
 fn backups_and_restores_succeed_while_shards_change() {
     run("--workload archive --nemesis split,merge,move --time 20s", 0);
-}
-
-#[test]
-#[ignore = "full tier: builds and runs an earlier release"]
-fn a_replaced_node_that_keeps_its_votes_is_detected_in_release_0_2() {
-    let binary = release("9544a2f");
-    let run =
-        run(&format!("--workload log --nemesis replace-and-stop --time 1s --recovery 30s --binary {binary:?}"), 1);
-    run.assert_found("no-recovery");
-    assert!(run.printed.contains("is being repaired"), "{}", run.printed);
 }
 
 #[test]
@@ -271,14 +248,55 @@ fn three_distant_zones_serve_before_and_after_the_loss_of_the_leaders_zone() {
     }
 }
 
-#[test]
-#[ignore = "full tier: builds and runs an earlier release"]
-fn half_working_nodes_are_detected_in_release_0_3() {
-    let binary = release("1764012");
-    for fault in ["partition-bridge", "disk-hang"] {
-        let arguments = format!("--workload log --nemesis {fault} --hold 32s --time 1s --binary {binary:?}");
-        run(&arguments, 1).assert_found("unavailable");
+/// Part of the suite `releases`, which the Makefile selects by this module's name.
+mod upgrade {
+    use super::{release, run};
+
+    #[test]
+    #[ignore = "full tier: builds and runs the previous release"]
+    fn a_rolling_upgrade_with_a_rollback_loses_nothing() {
+        let run = run(&format!("--workload log --nemesis upgrade --time 1s --previous {:?}", release("fbc1263")), 0);
+        assert!(run.read("report.html").contains("upgraded all nodes"), "{}", run.printed);
     }
-    let arguments = format!("--workload log --nemesis rolling-wipe --time 1s --recovery 30s --binary {binary:?}");
-    run(&arguments, 1).assert_found("no-recovery");
+}
+
+/// Releases with bugs that have since been fixed. Only `make known-bugs` runs these tests.
+mod known_bugs {
+    use super::{release, run};
+
+    #[test]
+    #[ignore = "make known-bugs: builds and runs an old release"]
+    fn data_loss_after_a_clock_jump_is_detected_in_release_0_1() {
+        let arguments = format!("--workload log --nemesis clock-jump --time 1s --binary {:?}", release("d188639"));
+        run(&arguments, 1).assert_found("lost-write");
+    }
+
+    #[test]
+    #[ignore = "make known-bugs: builds and runs an old release"]
+    fn inconsistent_snapshots_are_detected_in_release_0_1() {
+        run(&format!("--workload snapshot --time 20s --binary {:?}", release("d188639")), 1)
+            .assert_found("torn-snapshot");
+    }
+
+    #[test]
+    #[ignore = "make known-bugs: builds and runs an old release"]
+    fn a_replaced_node_that_keeps_its_votes_is_detected_in_release_0_2() {
+        let binary = release("9544a2f");
+        let run =
+            run(&format!("--workload log --nemesis replace-and-stop --time 1s --recovery 30s --binary {binary:?}"), 1);
+        run.assert_found("no-recovery");
+        assert!(run.printed.contains("is being repaired"), "{}", run.printed);
+    }
+
+    #[test]
+    #[ignore = "make known-bugs: builds and runs an old release"]
+    fn half_working_nodes_are_detected_in_release_0_3() {
+        let binary = release("1764012");
+        for fault in ["partition-bridge", "disk-hang"] {
+            let arguments = format!("--workload log --nemesis {fault} --hold 32s --time 1s --binary {binary:?}");
+            run(&arguments, 1).assert_found("unavailable");
+        }
+        let arguments = format!("--workload log --nemesis rolling-wipe --time 1s --recovery 30s --binary {binary:?}");
+        run(&arguments, 1).assert_found("no-recovery");
+    }
 }
