@@ -11,6 +11,7 @@ from nodes import Deployment
 SCENARIO = """
     run 0 cluster upgrade --json
     run 0 cluster confirm-clock --json
+    run 0 node skip-catch-up --json
     run 0 whoami --json
     run 0 game create g --shards 1
     run 0 game limit g 50000 --json
@@ -35,6 +36,7 @@ SCENARIO = """
     run 0 leaderboard list g --json
     run 0 game alter g --replicas 1 --json
     run 0 family track --game g wallet --retention 1d --json
+    run 0 family alter --game g wallet --versions 2 --json
     run 0 family list --game g --json
     run 0 put --game g ann wallet:gold --max 6 --ttl 1d --json
     run 0 watch --game g --from-start --until-now --json
@@ -57,6 +59,7 @@ SCENARIO = """
     run 0 import --game g {dir}/events.ndjson --undo --dry-run --json
     run 0 import --game g {dir}/events.ndjson --undo --json
     run 0 alias --game g device ann --json
+    poll 0 alias --game g device --remove --json
     run 0 token issue g ann --read wallet --anonymous-id phone --json
     run 0 token revoke g ann --json
     run 0 token revoke-all g --json

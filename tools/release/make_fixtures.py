@@ -3,7 +3,8 @@
 
 Usage: tools/release/make_fixtures.py "$(tools/release/build RELEASE)" RELEASE
 
-RELEASE is the git revision that the binary was built from. See docs/operating/upgrades.md.
+RELEASE is the git revision that the binary was built from. Its `surface` directory replaces that of the previous
+release. See docs/contributing/compatibility.md.
 """
 
 import argparse
@@ -19,11 +20,11 @@ import feature_fixture
 import interfaces
 import proto_surface
 import scenarios
+import sdk_programs
 import server_surface
 import sql_surface
-from nodes import RecordingError
-
-REPOSITORY = Path(__file__).resolve().parents[2]
+from nodes import RecordingError, require
+from recordings import REPOSITORY
 
 
 def export_source(release: str, directory: Path) -> None:
@@ -33,8 +34,9 @@ def export_source(release: str, directory: Path) -> None:
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
 
 
-def record_surface(binary: Path, release: str, scratch: Path) -> dict[str, list[str]]:
-    """Returns the lines of each surface list, by list name."""
+def record_surface(binary: Path, release: str, scratch: Path, surface: Path) -> None:
+    """Writes the lists of the server's interfaces and the programs of the SDKs into a new directory."""
+    print("recording the public surface", file=sys.stderr)
     source = scratch / "source"
     export_source(release, source)
     lists = cli_surface.record(binary, source)
@@ -43,27 +45,40 @@ def record_surface(binary: Path, release: str, scratch: Path) -> dict[str, list[
     lists["json"] = scenarios.record_json(binary, scratch / "json")
     lists["demo"] = scenarios.record_demo(binary, scratch / "demo")
     lists |= sql_surface.record(binary, source, scratch / "sql")
-    lists |= interfaces.record(binary, source, scratch / "interfaces")
-    return lists
+    lists |= interfaces.record(binary, scratch / "interfaces")
+
+    surface.mkdir()
+    header = f"# Recorded from release {release} by tools/release/make_fixtures.py. Do not edit."
+    for name, lines in lists.items():
+        (surface / f"{name}.txt").write_text("\n".join([header, *lines, ""]))
+    sdk_programs.record(source, surface)
+
+
+def record_data(binary: Path, scratch: Path, output: Path) -> None:
+    """Writes the data fixtures and their expected results."""
+    for fixture, node_count in [("single", 1), ("cluster", 3)]:
+        print(f"recording the {fixture} fixture", file=sys.stderr)
+        data_fixture.record(binary, node_count, scratch / fixture, output / fixture)
+        features = f"{fixture}-features"
+        print(f"recording the {features} fixture", file=sys.stderr)
+        feature_fixture.record(binary, node_count, scratch / features, output / features)
 
 
 def record(binary: Path, release: str, output: Path) -> None:
-    """Records everything in a scratch directory first, so that a failure leaves no partial fixture."""
+    """Records the parts that `output` lacks. Each is staged first, so that a failure leaves no partial recording."""
+    has_data, has_surface = any(output.glob("*.tar.gz")), (output / "surface").exists()
+    require(not (has_data and has_surface), f"{output} is complete; the fixtures of a release are never overwritten")
     with tempfile.TemporaryDirectory(prefix="galoo-release-") as name:
         scratch = Path(name)
-        staged = scratch / "staged"
-        (staged / "surface").mkdir(parents=True)
-        for fixture, node_count in [("single", 1), ("cluster", 3)]:
-            print(f"recording the {fixture} fixture", file=sys.stderr)
-            data_fixture.record(binary, node_count, scratch / fixture, staged / fixture)
-            features = f"{fixture}-features"
-            print(f"recording the {features} fixture", file=sys.stderr)
-            feature_fixture.record(binary, node_count, scratch / features, staged / features)
-        print("recording the public surface", file=sys.stderr)
-        for list_name, lines in record_surface(binary, release, scratch).items():
-            header = f"# Recorded from release {release} by tools/release/make_fixtures.py. Do not edit."
-            (staged / "surface" / f"{list_name}.txt").write_text("\n".join([header, *lines, ""]))
-        shutil.copytree(staged, output)
+        if not has_data:
+            (scratch / "data").mkdir()
+            record_data(binary, scratch, scratch / "data")
+            shutil.copytree(scratch / "data", output, dirs_exist_ok=True)
+        if not has_surface:
+            record_surface(binary, release, scratch, scratch / "surface")
+            for previous in list(output.parent.glob("*/surface")):
+                shutil.rmtree(previous)
+            shutil.copytree(scratch / "surface", output / "surface")
 
 
 def main() -> None:
@@ -82,8 +97,6 @@ def main() -> None:
         parser.error("the release names a directory, so it must not contain '/'")
     if not arguments.binary.is_file():
         parser.error(f"{arguments.binary} is not a file")
-    if output.exists():
-        sys.exit(f"error: {output} already exists; the fixtures of a release are never overwritten")
     try:
         record(arguments.binary.resolve(), arguments.release, output)
     except (RecordingError, subprocess.SubprocessError) as error:

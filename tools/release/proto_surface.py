@@ -1,4 +1,4 @@
-"""Lists the services, methods, messages, fields and enum values in the .proto files of a release.
+"""Lists the services, methods, messages, fields, enum values and reserved numbers in the .proto files of a release.
 
 The parser covers the subset of proto3 that Galoo uses, and rejects anything else. The line format matches
 server/tests/process/compat/proto.rs, which produces it from the compiled descriptors.
@@ -40,7 +40,7 @@ def parse(text: str) -> list[Block]:
             blocks.append(stack[-1])
         elif terminator == "}":
             stack.pop()
-        elif statement and not statement.startswith(("reserved ", "option ")):
+        elif statement and not statement.startswith(('reserved "', "option ")):
             stack[-1].statements.append(statement)
     return blocks + [entry for block in blocks for entry in expand_maps(block)]
 
@@ -94,5 +94,11 @@ def record(source: Path) -> list[str]:
     for block in blocks:
         if block.kind != "oneof":
             lines.append(f"{block.kind} {block.scope}")
-        lines += [describe(block, statement, types) for statement in block.statements]
+        for statement in block.statements:
+            if statement.startswith("reserved "):
+                for first, last in re.findall(r"(\d+)(?: to (\w+))?", statement):
+                    numbers = range(int(first), int(last or first) + 1)
+                    lines += [f"reserved {block.scope} = {number}" for number in numbers]
+            else:
+                lines.append(describe(block, statement, types))
     return lines

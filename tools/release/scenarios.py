@@ -19,6 +19,7 @@ from nodes import HOST, Deployment, environment, execute, json_lines, read_line,
 JSON_SCENARIO = """
     run 0 cluster init --json
     poll 0 node list --json
+    run 0 node safe-to-stop n2 --wait 1m --json
     run 0 node drain n3 --dry-run --json
     run 0 node drain n3 --cancel --json
     run 0 node remove n3 --dry-run --json

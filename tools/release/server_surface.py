@@ -3,19 +3,21 @@
 import http.client
 import json
 import re
+import socket
 import time
 from contextlib import closing
 from pathlib import Path
 
 import json_surface
 import scenarios
-from nodes import TIMEOUT_S, Deployment, RecordingError, execute, require
+from nodes import HOST, TIMEOUT_S, Deployment, RecordingError, execute, require
 from source_tree import product_code, product_files
 
 # A valid value for each configuration key: the first pattern that matches the whole key applies.
 CONFIG_VALUES: list[tuple[str, object]] = [
     ("data_dir", "{dir}/node1"),
     ("certs_dir", "{dir}/certs"),
+    ("grpc_advertise", "{closed}"),
     ("grpc|pg|http|ingest|kafka.listen|redis.listen", "127.0.0.1:0"),
     ("http_allow_origin", "*"),
     ("zone", "zone-a"),
@@ -31,6 +33,7 @@ CONFIG_VALUES: list[tuple[str, object]] = [
     ("kafka.auto_create_topics", False),
     ("kafka.partitions", 2),
     ("redis.game", "cache"),
+    ("shutdown_delay_ms", 1),
     ("query.write_p99_target_ms", 100),
     ("cores|storage.apply_threads", 2),
     ("query.copy_folder", "{dir}/copies"),
@@ -45,6 +48,8 @@ CONFIG_VALUES: list[tuple[str, object]] = [
 
 # Values for the parameters of HTTP routes. The exit code scenario creates them.
 ROUTE_PARAMETERS = {"{game}": "g", "{table}": "days", "{file}": "console.js"}
+# The routes that do not return 200 on a standalone node, which cannot stop without making its shards unavailable.
+ROUTE_STATUSES = {"/safe-to-stop": 503}
 
 COLUMNS_QUERY = (
     "SELECT table_schema, table_name, column_name, udt_name FROM information_schema.columns "
@@ -77,12 +82,15 @@ def config_line(key: str) -> str:
 def record_config(binary: Path, scratch: Path) -> list[str]:
     """Returns a TOML file that sets every key, after checking that the release starts with it."""
     lines = [config_line(key) for key in config_keys(binary, scratch)]
-    with Deployment(binary, scratch / "configured", 1) as deployment:
+    with Deployment(binary, scratch / "configured", 1) as deployment, socket.socket() as closed:
+        # `{closed}` is an address that refuses connections, and that no other process can take.
+        closed.bind((HOST, 0))
         created = execute(binary, ["cert", "init", "--certs-dir", str(deployment.directory / "certs")])
         require(created.returncode == 0, f"galoo cert init: {created.stderr}")
         (deployment.directory / "galoo.keys").write_text("ab" * 32)
         # The standard library cannot generate a certificate, so only the test uses the TLS keys.
         text = "\n".join(line for line in lines if not line.startswith("tls."))
+        text = text.replace("{closed}", f"{HOST}:{closed.getsockname()[1]}")
         config = deployment.directory / "galoo.toml"
         config.write_text(text.replace("{dir}", str(deployment.directory)))
         deployment.start(config)
@@ -100,7 +108,7 @@ def record_routes(address: str, code: str) -> list[str]:
             # The test sends the same header.
             connection.request("GET", concrete, headers={"Host": "galoo"})
             response = connection.getresponse()
-            require(response.status == 200, f"GET {concrete} returned {response.status}")
+            require(response.status == ROUTE_STATUSES.get(path, 200), f"GET {concrete} returned {response.status}")
             lines.append(f"{concrete} {response.status} {response.headers.get_content_type()}")
     return lines
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the SQL functions and settings of a build return the results that each release recorded.
+"""Prints the SQL functions and settings of a build that do not return the results that the last release recorded.
 
 A recording has one sample on each line, which run in order in one session on the new game `g`:
 
@@ -11,7 +11,7 @@ A recording has one sample on each line, which run in order in one session on th
 
 A sample is a whole statement, or an expression that may end with `FROM sample`. Its result is an SQLSTATE, or the
 values of each column in text format. Null instead of the values means that only the type is recorded. The columns of a
-statement are named, and new ones may be added. sql_corrections.toml lists the results that were changed on purpose.
+statement are named, and new ones may be added.
 """
 
 import argparse
@@ -20,7 +20,6 @@ import json
 import re
 import sys
 import tempfile
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -29,9 +28,8 @@ from typing import Any
 import psycopg
 from nodes import RecordingError, execute, require
 from protocol_surface import empty_node
+from recordings import Regression, read_list, report
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-CORRECTIONS = Path(__file__).with_name("sql_corrections.toml")
 LISTS = ["sql-functions", "sql-settings"]
 
 STATEMENT = re.compile(r"(BEGIN|COMMIT|CREATE|INSERT|RESET|SELECT|SET|SHOW) ?\b")
@@ -133,7 +131,7 @@ def batches(samples: list[Sample]) -> Iterator[list[Sample]]:
                 yield group[start : start + BATCH_EXPRESSIONS_MAX]
 
 
-def differences(session: Session, samples: list[Sample]) -> list[str]:
+def differences(session: Session, samples: list[Sample]) -> list[Regression]:
     """Describes each sample that has another result. A batch that differs is repeated one sample at a time."""
     problems = []
     for batch in batches(samples):
@@ -141,51 +139,21 @@ def differences(session: Session, samples: list[Sample]) -> list[str]:
             continue
         for sql, expected in batch:
             if not has_result(actual := session.run(sql), expected):
-                problems.append(
-                    f"{format_sample(sql, actual)}\n  instead of {json.dumps(expected, ensure_ascii=False)}"
-                )
+                now, before = (json.dumps(result, ensure_ascii=False) for result in (actual, expected))
+                problems.append(Regression(sql, f"returns {now} instead of {before}"))
     return problems
-
-
-def corrected(recordings: dict[str, list[Sample]], corrections: str) -> dict[str, list[Sample]]:
-    """Applies the text of sql_corrections.toml to the samples of each release."""
-    results = {}
-    for entry in tomllib.loads(corrections).get("correction", []):
-        require(entry.keys() == {"reason", "samples"} and entry["reason"], f"{entry} needs a reason and samples")
-        for sql, result in map(parse_sample, entry["samples"]):
-            released = [old for samples in recordings.values() for other, old in samples if other == sql]
-            require(any(old != result for old in released), f"no release recorded another result for {sql}")
-            results[sql] = result
-    return {name: [(sql, results.get(sql, old)) for sql, old in samples] for name, samples in recordings.items()}
-
-
-def read_recordings() -> dict[str, list[Sample]]:
-    """Returns the samples of each release that has any. Releases 0.1.0 and 0.2.0 have none."""
-    recordings: dict[str, list[Sample]] = {}
-    for name in LISTS:
-        paths = sorted(REPOSITORY.glob(f"server/tests/fixtures/*/surface/{name}.txt"))
-        require(paths, f"no release has the {name} list")
-        for path in paths:
-            lines = [line for line in path.read_text(encoding="utf-8").splitlines() if not line.startswith("#")]
-            require(lines, f"{path} is empty")
-            recordings.setdefault(path.parts[-3], []).extend(map(parse_sample, lines))
-    return recordings
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path, help="the galoo binary to check")
     binary = parser.parse_args().binary.resolve()
-    problems = []
     try:
-        for release, samples in corrected(read_recordings(), CORRECTIONS.read_text(encoding="utf-8")).items():
-            with tempfile.TemporaryDirectory(prefix="galoo-sql-") as name, new_session(binary, Path(name)) as session:
-                problems += [f"release {release}: {text}" for text in differences(session, samples)]
+        samples = [parse_sample(line) for name in LISTS for line in read_list(name)]
+        with tempfile.TemporaryDirectory(prefix="galoo-sql-") as scratch, new_session(binary, Path(scratch)) as session:
+            report(differences(session, samples))
     except (RecordingError, OSError) as error:
         sys.exit(f"error: {error}")
-    if problems:
-        advice = f"Restore the released result. If it was wrong, list the new one in tools/release/{CORRECTIONS.name}."
-        sys.exit("\n".join([*problems, advice]))
 
 
 if __name__ == "__main__":

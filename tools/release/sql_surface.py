@@ -164,7 +164,7 @@ def record(binary: Path, source: Path, scratch: Path) -> dict[str, list[str]]:
         settings = [(sql, session.run(sql)) for sql in SETTINGS]
     with new_session(binary, scratch / "replay") as session:
         problems = differences(session, functions + settings)
-        require(not problems, "these samples do not repeat:\n" + "\n".join(problems))
+        require(not problems, "these samples do not repeat:\n" + "\n".join(map(" ".join, problems)))
 
     comment = "# See tools/release/sql_replay.py for the format."
     lists = ([comment, *(format_sample(*sample) for sample in samples)] for samples in (functions, settings))

@@ -1,4 +1,4 @@
-"""Shows that sql_replay.py reports each kind of changed result, and accepts additions and listed corrections.
+"""Shows that sql_replay.py reports each kind of changed result, and accepts additions.
 
 Usage: test_sql_replay.py GALOO
 """
@@ -9,7 +9,6 @@ import unittest
 from pathlib import Path
 
 import sql_replay
-from nodes import RecordingError
 
 UNCHANGED = [
     'abs(-1) => {"int8": ["1"]}',
@@ -30,26 +29,13 @@ CHANGED = [
 ]
 
 
-def correction(sample, reason="The sign was wrong."):
-    return f"[[correction]]\nreason = '{reason}'\nsamples = ['''{sample}''']"
-
-
 class Replay(unittest.TestCase):
     def test_changes_are_reported_alone_and_in_a_batch(self):
         with tempfile.TemporaryDirectory() as name, sql_replay.new_session(self.binary, Path(name)) as session:
             for line in CHANGED:
                 samples = [sql_replay.parse_sample(text) for text in [line, *UNCHANGED]]
-                reported = [text.split(" => ")[0] for text in sql_replay.differences(session, samples)]
+                reported = [regression.name for regression in sql_replay.differences(session, samples)]
                 self.assertEqual(reported, [samples[0][0]])
-
-    def test_a_correction_needs_a_reason_and_a_differing_recording(self):
-        recordings = {"release": [sql_replay.parse_sample(line) for line in (UNCHANGED[0], CHANGED[0])]}
-        right = 'abs(-2) => {"int8": ["2"]}'
-        expected = [sql_replay.parse_sample(line) for line in (UNCHANGED[0], right)]
-        self.assertEqual(sql_replay.corrected(recordings, correction(right)), {"release": expected})
-        for invalid in (correction(right, reason=""), correction(UNCHANGED[0]), correction(UNCHANGED[1])):
-            with self.assertRaises(RecordingError):
-                sql_replay.corrected(recordings, invalid)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{deployment::Deployment, release::Release, source, transcript};
+use super::{
+    changelog::{BREAKS, Regression, removals},
+    deployment::Deployment,
+    release::Release,
+    source, transcript,
+};
 use crate::support;
 
 /// Appends `--help` to a recorded command line, such as `galoo scan --limit=1`, and returns the help if it parses.
@@ -39,67 +44,85 @@ fn rejected(lines: &[String]) -> Vec<&str> {
     batches.into_values().flatten().filter(|line| help(line).is_none()).collect()
 }
 
+/// Returns a regression for each recorded command line that the parser rejects.
+fn regressions(lines: &[String]) -> Vec<Regression> {
+    let rejected = rejected(lines);
+    removals(lines, str::to_owned, &[' ', '='], |line| !rejected.contains(&line))
+}
+
+/// Returns the recorded subcommand that `arguments` select, such as `galoo game create`.
+pub fn command_of(lines: &[String], arguments: &[String]) -> String {
+    let mut command = "galoo".to_owned();
+    for argument in arguments.iter().take_while(|argument| !argument.starts_with('-')) {
+        let longer = format!("{command} {argument}");
+        if !lines.contains(&longer) {
+            break;
+        }
+        command = longer;
+    }
+    command
+}
+
+/// Returns whether `arguments` use a subcommand or a flag that has been removed and that the changelog lists.
+pub fn uses_listed_removal(lines: &[String], arguments: &[String]) -> bool {
+    let command = format!("{} ", command_of(lines, arguments));
+    regressions(lines).iter().filter(|regression| BREAKS.lists(&regression.name)).any(|Regression { name, .. }| {
+        let (subcommand, flag) = name.split_at(name.find(" -").unwrap_or(name.len()));
+        let mut words = flag.split([' ', '=']).skip(1);
+        command.starts_with(&format!("{subcommand} ")) && words.all(|word| arguments.iter().any(|used| used == word))
+    })
+}
+
 #[test]
 fn released_subcommands_and_flags_are_accepted() {
     for invalid in ["galoo no-such-command", "galoo scan --no-such-flag", "galoo scan --limit", "galoo scan --json=1"] {
         let lines = ["galoo scan --game=1".to_owned(), invalid.to_owned(), "galoo scan --addr=1".to_owned()];
         assert_eq!(rejected(&lines), [invalid], "this test would miss a removal");
     }
-    // Each release repeats most lines of the others.
-    let mut tried = HashSet::new();
-    for release in Release::all() {
-        let mut lines = release.surface("cli");
-        lines.retain(|line| tried.insert(line.clone()));
-        let regressions: Vec<_> = rejected(&lines).iter().map(|line| format!("no longer accepted: {line}")).collect();
-        release.assert_compatible(&regressions);
-    }
+    let release = Release::last();
+    release.assert_compatible(&BREAKS.unlisted(regressions(&release.surface("cli"))));
 }
 
 #[test]
 fn released_environment_variables_are_read() {
+    let release = Release::last();
+    let mut lines = release.surface("environment");
+    let commands: HashSet<&str> = lines.iter().filter_map(|line| Some(line.split_once(' ')?.1)).collect();
+    let helps: HashMap<String, String> =
+        commands.into_iter().filter_map(|command| Some((command.to_owned(), help(command)?))).collect();
+    // The test of the subcommands reports a removed one.
+    lines.retain(|line| line.split_once(' ').is_none_or(|(_, command)| helps.contains_key(command)));
+
     let files = source::product_files();
-    let mut helps: HashMap<String, String> = HashMap::new();
-    let mut is_read = |line: &str| match line.split_once(' ') {
-        Some((variable, command)) => {
-            let help = helps.entry(command.to_owned()).or_insert_with(|| help(command).unwrap_or_default());
-            help.split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
-                .any(|word| word == variable)
-        }
+    let is_read = |line: &str| match line.split_once(' ') {
+        Some((variable, command)) => helps[command]
+            .split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
+            .any(|word| word == variable),
         None => source::has_literals(&files, &[line]),
     };
-    for release in Release::all() {
-        let ignored = release.surface("environment").into_iter().filter(|line| !is_read(line));
-        release.assert_compatible(&ignored.map(|line| format!("no longer read: {line}")).collect::<Vec<_>>());
-    }
+    release.assert_compatible(&BREAKS.unlisted(removals(&lines, str::to_owned, &[' '], is_read)));
+}
+
+/// Replays a transcript of the last release on new nodes, or without any if `node_count` is 0.
+fn replay(list: &str, node_count: usize) {
+    let release = Release::last();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut deployment = (node_count > 0).then(|| Deployment::create(directory.path(), node_count));
+    release.assert_compatible(&transcript::replay(&release, list, directory.path(), deployment.as_mut()));
 }
 
 #[test]
 fn released_json_keys_are_printed() {
-    for release in Release::all() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = Deployment::create(directory.path(), 3);
-        release.assert_compatible(&transcript::replay(&release.surface("json"), directory.path(), Some(&mut cluster)));
-    }
+    replay("json", 3);
 }
 
 #[test]
 fn released_json_keys_of_a_standalone_node_are_printed() {
-    let releases: Vec<_> =
-        Release::all().into_iter().filter(|release| release.has_surface("json-standalone")).collect();
-    assert!(!releases.is_empty(), "no release has the json-standalone transcript");
-    for release in releases {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut node = Deployment::create(directory.path(), 1);
-        let lines = release.surface("json-standalone");
-        release.assert_compatible(&transcript::replay(&lines, directory.path(), Some(&mut node)));
-    }
+    replay("json-standalone", 1);
 }
 
 #[test]
 #[ignore = "full tier: slow"]
 fn released_json_keys_of_the_demo_are_printed() {
-    for release in Release::all() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        release.assert_compatible(&transcript::replay(&release.surface("demo"), directory.path(), None));
-    }
+    replay("demo", 0);
 }

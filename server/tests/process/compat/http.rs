@@ -1,4 +1,6 @@
 //! The HTTP server still serves the released routes and exports the released metrics.
+//!
+//! The functions leave out the regressions that the changelog lists.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -6,7 +8,12 @@ use std::{
     time::Duration,
 };
 
-use super::{deployment::poll, release::Release, source};
+use super::{
+    changelog::{BREAKS, Regression},
+    deployment::poll,
+    release::Release,
+    source,
+};
 use crate::support;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -16,10 +23,14 @@ pub fn route_regressions(release: &Release, address: SocketAddr) -> Vec<String> 
     let regression = |line: &String| {
         let (path, expected) = line.split_once(' ').expect("a path and its response");
         let actual = status_and_media_type(address, path);
-        (actual != expected).then(|| format!("GET {path} returns {actual} instead of {expected}"))
+        (actual != expected).then(|| Regression {
+            name: format!("GET {path}"),
+            problem: format!("returns {actual} instead of {expected}"),
+        })
     };
     // `/readyz` fails until the replicas of a new game have caught up.
-    poll(|| release.surface("http").iter().filter_map(regression).collect())
+    let lines = release.surface("http");
+    poll(|| BREAKS.unlisted(lines.iter().filter_map(regression)))
 }
 
 /// Returns, for example, `200 text/plain`. Reads only the headers, because an event stream never ends.
@@ -48,16 +59,18 @@ pub fn metric_regressions(release: &Release, address: SocketAddr) -> Vec<String>
         if frequency == "live" {
             live.push((name, kind, labels.to_vec()));
         } else if !source::has_literals(&files, &[&[name][..], labels].concat()) {
-            regressions.push(format!("no source file defines the {kind} {name} with the labels {labels:?}"));
+            let problem = format!("no source file defines this {kind} with the labels {labels:?}");
+            regressions.extend(BREAKS.unlisted([Regression { name: name.to_owned(), problem }]));
         }
     }
     // Several gauges appear only after the first run of a periodic task.
     regressions.extend(poll(|| {
         let exposition = support::get(address, "/metrics");
         let missing = live.iter().filter(|(name, kind, labels)| !is_exported(&exposition, name, kind, labels));
-        missing
-            .map(|(name, kind, labels)| format!("/metrics has no {kind} {name} with the labels {labels:?}"))
-            .collect()
+        BREAKS.unlisted(missing.map(|(name, kind, labels)| Regression {
+            name: (*name).to_owned(),
+            problem: format!("/metrics has no such {kind} with the labels {labels:?}"),
+        }))
     }));
     regressions
 }

@@ -1,79 +1,54 @@
-//! The HTTP API, the Kafka APIs, the Redis commands and the SDKs keep their released items.
+//! The HTTP API, the Kafka and Kinesis APIs and the Redis commands keep their released items.
 //!
-//! `tools/release/interfaces.py` lists each interface with the recorder's code and compares it with the recordings.
+//! `tools/release/interfaces.py` lists each interface with the recorder's code and compares it with the recording.
 
-use std::env;
+use std::time::Duration;
 
-use crate::{clients::skip_without, scripts::run_script};
+use galoo_harness::tier;
+use tokio::process::Command;
 
-const IMPORTS: &str = "import tomllib, gdtoolkit, tree_sitter, tree_sitter_c_sharp, tree_sitter_cpp";
+use super::{
+    changelog::{BREAKS, Regression},
+    release::Release,
+};
+use crate::{clients::python_that_can, scripts::run_script, support};
 
-fn check(interface: &str) {
-    run_script("../../tools/release/interfaces.py", IMPORTS, &[interface]);
-}
+const IMPORTS: &str = "import tomllib";
 
-/// Checks an SDK whose items `program` lists, or reports that the check is skipped.
-fn check_with(program: &str, interface: &str) {
-    let path = env::var_os("PATH").unwrap_or_default();
-    if env::split_paths(&path).any(|directory| directory.join(program).is_file()) {
-        check(interface);
-    } else {
-        skip_without(&format!("the compatibility check of {interface}"), program, "PATH");
-    }
+/// Runs a guard in `tools/release`, and fails if it prints a regression that the changelog does not list.
+pub fn run_guard(script: &str, imports: &str, arguments: &[&str]) {
+    let Some(python) = python_that_can(script, imports) else { return };
+    let mut command = Command::new(python);
+    command.arg(format!("{}/../tools/release/{script}", env!("CARGO_MANIFEST_DIR")));
+    command.arg(env!("CARGO_BIN_EXE_galoo")).args(arguments);
+    let output = support::output(command, Duration::from_secs(tier::pick(540, 3300)));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let regressions: Vec<Regression> = serde_json::from_slice(&output.stdout).expect("a list of regressions");
+    Release::last().assert_compatible(&BREAKS.unlisted(regressions));
 }
 
 #[test]
 fn released_http_requests_and_responses_are_unchanged() {
-    check("openapi");
+    run_guard("interfaces.py", IMPORTS, &["openapi"]);
 }
 
 #[test]
 fn released_kafka_api_versions_are_supported() {
-    check("kafka");
+    run_guard("interfaces.py", IMPORTS, &["kafka"]);
 }
 
 #[test]
 fn released_kinesis_responses_are_unchanged() {
-    check("kinesis");
+    run_guard("interfaces.py", IMPORTS, &["kinesis"]);
 }
 
 #[test]
 fn released_redis_commands_are_supported() {
-    check("redis");
+    run_guard("interfaces.py", IMPORTS, &["redis"]);
 }
 
 #[test]
-fn released_items_of_the_python_sdk_are_unchanged() {
-    check("sdk-python");
-}
-
-#[test]
-fn released_items_of_the_typescript_sdk_are_unchanged() {
-    check_with("npm", "sdk-typescript");
-}
-
-#[test]
-fn released_items_of_the_go_sdk_are_unchanged() {
-    check_with("go", "sdk-go");
-}
-
-#[test]
-fn released_items_of_the_csharp_sdk_are_unchanged() {
-    check("sdk-csharp");
-}
-
-#[test]
-fn released_items_of_the_cpp_sdk_are_unchanged() {
-    check("sdk-cpp");
-}
-
-#[test]
-fn released_items_of_the_godot_add_on_are_unchanged() {
-    check("sdk-godot");
-}
-
-#[test]
-#[ignore = "full tier: slow"]
 fn removals_fail_and_additions_pass() {
     run_script("../../tools/release/test_interfaces.py", IMPORTS, &[]);
 }

@@ -22,6 +22,14 @@ impl Release {
         directories.into_iter().map(|directory| Self { directory }).collect()
     }
 
+    /// Returns the last release, which is the only one whose interfaces are recorded.
+    pub fn last() -> Self {
+        let mut releases = Self::all();
+        releases.retain(|release| release.path("surface").is_dir());
+        assert_eq!(releases.len(), 1, "exactly one release must have a surface directory");
+        releases.remove(0)
+    }
+
     /// Returns whether this is the release with the given abbreviated commit id.
     pub fn is(&self, commit: &str) -> bool {
         self.directory.ends_with(commit)
@@ -38,11 +46,6 @@ impl Release {
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
     }
 
-    /// Returns whether the release has `surface/LIST.txt`. It lacks the lists of interfaces that were added later.
-    pub fn has_surface(&self, list: &str) -> bool {
-        self.path(&format!("surface/{list}.txt")).is_file()
-    }
-
     /// Returns the lines of `surface/LIST.txt` without comments. There is at least one.
     pub fn surface(&self, list: &str) -> Vec<String> {
         let text = self.read(&format!("surface/{list}.txt"));
@@ -51,12 +54,12 @@ impl Release {
         lines
     }
 
-    /// Fails the test if there are regressions, and lists all of them.
+    /// Fails the test if there are regressions, and lists all of them. Does not consult the changelog.
     #[track_caller]
     pub fn assert_compatible(&self, regressions: &[String]) {
         assert!(
             regressions.is_empty(),
-            "incompatible with the release in {} (see docs/operating/upgrades.md):\n{}",
+            "incompatible with the release in {} (see docs/contributing/compatibility.md):\n{}",
             self.directory.display(),
             regressions.join("\n"),
         );

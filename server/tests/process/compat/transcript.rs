@@ -27,7 +27,12 @@ use galoo_harness::Process;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
-use super::deployment::{Deployment, poll};
+use super::{
+    changelog::{BREAKS, Regression, removals},
+    cli,
+    deployment::{Deployment, poll},
+    release::Release,
+};
 use crate::support::{self, done};
 
 struct Step {
@@ -38,12 +43,19 @@ struct Step {
     keys: Vec<String>,
 }
 
-/// Replays a transcript and returns the regressions. Stops at a wrong exit code, because later steps depend on it.
-pub fn replay(lines: &[String], directory: &Path, mut deployment: Option<&mut Deployment>) -> Vec<String> {
-    // A socket that is bound but does not listen refuses connections, and no other process can take its port.
-    let closed = TcpSocket::new_v4().expect("a socket");
-    closed.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
-    let closed_addr = closed.local_addr().expect("a bound socket");
+/// Returns a socket that is bound but does not listen. It refuses connections, and no other process can take its port.
+pub fn closed_socket() -> (TcpSocket, SocketAddr) {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
+    let addr = socket.local_addr().expect("a bound socket");
+    (socket, addr)
+}
+
+/// Replays the transcript `list`, and returns the regressions that the changelog does not list.
+///
+/// Stops at a wrong exit code that is not listed, because later steps depend on it.
+pub fn replay(release: &Release, list: &str, directory: &Path, mut deployment: Option<&mut Deployment>) -> Vec<String> {
+    let (_closed, closed_addr) = closed_socket();
     let addr = deployment.as_ref().map_or(closed_addr, |deployment| deployment.grpc(0));
     let fill = |argument: &String| {
         argument
@@ -52,24 +64,28 @@ pub fn replay(lines: &[String], directory: &Path, mut deployment: Option<&mut De
             .replace("{closed}", &closed_addr.to_string())
     };
 
+    let command_lines = release.surface("cli");
     let mut regressions = Vec::new();
-    for step in parse(lines) {
+    for step in parse(&release.surface(list)) {
+        let command = cli::command_of(&command_lines, &step.arguments);
+        let unlisted_keys = |stdout: &[u8]| BREAKS.unlisted(missing_keys(&command, &step.keys, stdout));
         let arguments: Vec<String> = step.arguments.iter().map(fill).collect();
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let mut has_failed = false;
         let mut compare = |output: Output| {
             has_failed = output.status.code() != Some(step.exit_code);
             if has_failed {
-                vec![format!("expected exit code {}: {output:?}", step.exit_code)]
+                let name = format!("{command} exit code {}", step.exit_code);
+                BREAKS.unlisted([Regression { name, problem: format!("{output:?}") }])
             } else {
-                missing_keys(&step.keys, &output.stdout)
+                unlisted_keys(&output.stdout)
             }
         };
         let problems = match step.mode.as_str() {
             "run" => compare(support::galoo(&arguments)),
             "poll" => poll(|| compare(support::galoo(&arguments))),
             "password" => compare(support::galoo_reads(&arguments, "password\n")),
-            "stream" => missing_keys(&step.keys, first_line(&arguments, directory).as_bytes()),
+            "stream" => unlisted_keys(first_line(&arguments, directory).as_bytes()),
             "write" => {
                 fs::write(directory.join(arguments[0]), format!("{}\n", arguments[1])).expect("a writable directory");
                 Vec::new()
@@ -80,6 +96,9 @@ pub fn replay(lines: &[String], directory: &Path, mut deployment: Option<&mut De
             }
             mode => panic!("unknown transcript mode {mode}"),
         };
+        if problems.is_empty() || (has_failed && cli::uses_listed_removal(&command_lines, &step.arguments)) {
+            continue;
+        }
         regressions.extend(problems.iter().map(|problem| format!("galoo {}: {problem}", step.arguments.join(" "))));
         if has_failed {
             break;
@@ -115,8 +134,8 @@ fn first_line(arguments: &[&str], directory: &Path) -> String {
     })
 }
 
-/// Describes each expected key that the output lacks or has with another type.
-fn missing_keys(expected: &[String], stdout: &[u8]) -> Vec<String> {
+/// Returns a regression for each expected key that the output of `command` lacks or has with another type.
+fn missing_keys(command: &str, expected: &[String], stdout: &[u8]) -> Vec<Regression> {
     if expected.is_empty() {
         return Vec::new();
     }
@@ -124,10 +143,14 @@ fn missing_keys(expected: &[String], stdout: &[u8]) -> Vec<String> {
     for line in String::from_utf8_lossy(stdout).lines() {
         match serde_json::from_str::<Value>(line) {
             Ok(value) => collect_keys(&value, "$", &mut actual),
-            Err(error) => return vec![format!("the line {line:?} is not JSON: {error}")],
+            Err(error) => {
+                let problem = format!("the line {line:?} is not JSON: {error}");
+                return vec![Regression { name: format!("{command} $"), problem }];
+            }
         }
     }
-    expected.iter().filter(|key| !actual.contains(*key)).map(|key| format!("the output has no {key}")).collect()
+    let name = |key: &str| format!("{command} {}", key.split_once(' ').expect("a type and a path").1);
+    removals(expected, name, &['.', '['], |key| actual.contains(key))
 }
 
 fn collect_keys(value: &Value, path: &str, keys: &mut BTreeSet<String>) {
@@ -155,8 +178,11 @@ fn collect_keys(value: &Value, path: &str, keys: &mut BTreeSet<String>) {
 
 #[test]
 fn removed_and_retyped_keys_are_reported() {
-    let expected = ["number $.a[].b".to_owned(), "any $.c".to_owned()];
-    assert!(missing_keys(&expected, br#"{"a":[{"b":1,"new":2}],"c":"x"}"#).is_empty());
-    assert_eq!(missing_keys(&expected, br#"{"a":[{"b":"1"}],"c":null}"#).len(), 1);
-    assert_eq!(missing_keys(&expected, br#"{"a":[]}"#).len(), 2);
+    let expected = ["object $", "array $.a", "object $.a[]", "number $.a[].b", "any $.c"].map(str::to_owned);
+    let names = |stdout: &str| -> Vec<String> {
+        missing_keys("galoo x", &expected, stdout.as_bytes()).into_iter().map(|regression| regression.name).collect()
+    };
+    assert!(names(r#"{"a":[{"b":1,"new":2}],"c":"x"}"#).is_empty());
+    assert_eq!(names(r#"{"a":[{"b":"1"}],"c":null}"#), ["galoo x $.a[].b"]);
+    assert_eq!(names(r#"{"a":[]}"#), ["galoo x $.a[]", "galoo x $.a[]", "galoo x $.c"]);
 }
