@@ -1,6 +1,7 @@
 //! Runs the SDKs against real clusters, using the scripts in `sdk/conformance`.
 //!
-//! Each script starts its own nodes, which end with it. `sdk/conformance/README.md` describes the checks.
+//! Each script starts its own nodes, which end with it. `sdk/conformance/README.md` describes the checks. The
+//! module `released` runs the programs of the last release in the same way.
 
 use std::{env, path::Path, time::Duration};
 
@@ -162,4 +163,81 @@ fn the_godot_add_on_passes_its_checks_and_conforms() {
     run(own_tests);
 
     run_game_suite("the_godot_add_on_passes_its_checks_and_conforms", "godot");
+}
+
+/// Runs the last release's conformance programs and README examples with the SDKs of this checkout.
+///
+/// `tools/release/sdk_programs.py` describes how. The gate type-checks the Rust programs in `compat`.
+mod released {
+    use super::*;
+
+    /// Runs shell commands in a copy of the checkout that has the last release's programs.
+    fn run_released(test: &str, programs: &[&str], commands: &[&str]) {
+        let Some(python) = python_that_can(test, "import hatchling, httpx, mypy") else { return };
+        if programs.iter().all(|program| is_installed(test, program)) {
+            let mut command = Command::new(python);
+            command.arg(format!("{SDKS}/../tools/release/sdk_programs.py")).arg(GALOO).args(commands);
+            run(command);
+        }
+    }
+
+    /// Returns the command that builds the drivers of `sdks` and runs the scenarios of backends.
+    fn backends(sdks: &str) -> String {
+        format!(r#""$GALOO_PYTHON" sdk/conformance/run.py "$GALOO" conformance --kills {} {sdks}"#, tier::pick(0, 1))
+    }
+
+    /// Returns the command that runs the scenarios of game clients, without the week that is read in the console.
+    fn game_client(client: &str) -> String {
+        let scenarios = "-k game_scenarios -k game_metrics -k game_browser";
+        format!(r#"python3 sdk/conformance/game_clients.py "$GALOO" {client} {scenarios}"#)
+    }
+
+    #[test]
+    fn python_typescript_and_go_programs_work() {
+        let test = "python_typescript_and_go_programs_work";
+        let mut sdks = tier::pick(vec!["python"], vec!["python", "python-async"]);
+        for (sdk, program) in [("typescript", "npm"), ("go", "go")] {
+            if is_installed(&format!("the {sdk} part of {test}"), program) {
+                sdks.push(sdk);
+            }
+        }
+        // The other languages check their examples when they build the driver.
+        let examples = r#"MYPYPATH=sdk/python/src "$GALOO_PYTHON" -m mypy sdk/python/conformance/readme.py"#;
+        run_released(test, &[], &[examples, &backends(&sdks.join(" "))]);
+    }
+
+    #[test]
+    #[ignore = "full tier: builds the packaged crate"]
+    fn rust_programs_work() {
+        run_released("rust_programs_work", &[], &[&backends("rust")]);
+    }
+
+    #[test]
+    #[ignore = "full tier: starts Chromium many times"]
+    fn browser_programs_work() {
+        run_released("browser_programs_work", &["npm", "chromium"], &[&game_client("typescript")]);
+    }
+
+    #[test]
+    #[ignore = "full tier: needs the .NET SDK"]
+    fn csharp_programs_work() {
+        run_released("csharp_programs_work", &["dotnet", "chromium"], &[&backends("csharp"), &game_client("csharp")]);
+    }
+
+    #[test]
+    #[ignore = "full tier: compiles the C++ SDK"]
+    fn cpp_programs_work() {
+        let against_node = r#"python3 sdk/cpp/tests/against_node.py "$GALOO" built"#;
+        let commands: [&str; 3] = ["sdk/cpp/game-driver built", &game_client("cpp=built"), against_node];
+        run_released("cpp_programs_work", &["cmake", "ninja", "chromium"], &commands);
+    }
+
+    #[test]
+    #[ignore = "full tier: needs Godot"]
+    fn godot_programs_work() {
+        if !env::var_os("GALOO_GODOT").is_some_and(|godot| Path::new(&godot).is_file()) {
+            return skip_without("godot_programs_work", "godot", "GALOO_GODOT");
+        }
+        run_released("godot_programs_work", &["chromium"], &[r#"sdk/godot/test "$GALOO""#, &game_client("godot")]);
+    }
 }
