@@ -160,6 +160,11 @@ class Client:
         result = self.http("operator", f"{game}/sql", {"query": query})
         return result.get("rows", result)
 
+    def sql_with_names(self, game: str, query: str) -> Any:
+        """Like `sql`, but the names of the columns precede the rows."""
+        result = self.http("operator", f"{game}/sql", {"query": query})
+        return [[column["name"] for column in result["columns"]], *result["rows"]] if "rows" in result else result
+
     def redis(self, *commands: list[str]) -> list[Any]:
         """Sends a pipeline. Each character stands for one byte. Replies without a defined order are sorted."""
         host, port = self._deployment.redis[self._node].split(":")

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from feature_site import HERE, REPOSITORY, WEBHOOK_SECRET
-from feature_steps import START_MS, YEAR_2200_MS, Step, galoo, increment, redis
+from feature_steps import START_MS, YEAR_2200_MS, ZONE, Step, galoo, increment, redis
 
 PLAYERS = ["ann", "bob", "cid", "dee", "eve", "Zoë 玩家"]
 PASSWORDS = {"analyst": "analyst-password", "guest": "guest-password"}
@@ -34,6 +34,8 @@ KEYS = {
 # confirms the clock. With the lowest limit, idempotency keys, offsets and dead letters are therefore as fresh in every
 # replay as they were in the recording.
 CONFIG = f"""\
+zone = "{ZONE}"
+
 [cluster]
 balance = false
 clock_jump_max_ms = 600000

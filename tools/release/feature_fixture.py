@@ -4,6 +4,7 @@ The archive holds `node1`, `node2`, ..., `galoo.toml`, the cold store `cold`, th
 imported files, and a sink's files in `exports`. feature_replay.py documents the results file and replays it.
 """
 
+import re
 import secrets
 import shlex
 import sys
@@ -42,7 +43,7 @@ def run(client: Client, steps: Iterable[Step], poll: bool = False) -> list[Check
     checks = []
     for step in steps:
         result = client.check(step.request, step.expected, poll or step.waits)
-        is_refused = isinstance(result, dict) and ("status" in result or "exit_code" in result)
+        is_refused = isinstance(result, dict) and bool({"status", "exit_code", "sqlstate", "login"} & set(result))
         require(step.expected is not None or not is_refused, f"{step.request} failed: {result}")
         recorded = step.expected if step.is_partial else without(result, step.volatile)
         flags = {name: True for name, is_set in [("expires", step.expires), ("waits", step.waits)] if is_set}
@@ -53,6 +54,11 @@ def run(client: Client, steps: Iterable[Step], poll: bool = False) -> list[Check
 def durable(checks: list[Check]) -> list[Check]:
     """Returns the checks that hold in a restore, which runs at the real time."""
     return [check for check in checks if "expires" not in check]
+
+
+def describe(row: dict[str, Any]) -> str:
+    """Returns a stored row as its kind, the sorted `NAME=VALUE` parts of its key, and its value."""
+    return " ".join([row["kind"], *(f"{name}={part}" for name, part in sorted(row["key"].items())), row["value"]])
 
 
 def distinct_ms() -> int:
@@ -158,10 +164,14 @@ class Recorder:
         """Requires that the archive has each feature's kinds of rows in RocksDB, and only encrypted objects."""
         stopped = SecureDeployment(self.site, self.unpack("inspected"), self.node_count)
         shards = [str(shard["shard"]) for shard in stopped.debug(stopped.nodes[-1], "shards")]
-        rows = stopped.stored_rows(shards, ["meta", "cells", "producers", "rollups"])
+        rows = stopped.stored_rows(shards, ["meta", "cells", "history", "producers", "rollups"])
         kinds = Counter("overflow cell" if row["key"].get("family", "").endswith("+") else row["kind"] for row in rows)
         missing = [kind for feature in self.features for kind in feature.row_kinds if kind not in kinds]
         require(not missing, f"the archive lacks rows of the kinds {missing}: {kinds}")
+        texts = [describe(row) for row in rows]
+        patterns = [pattern for feature in self.features for pattern in feature.row_patterns]
+        unmatched = [pattern for pattern in patterns if not any(re.search(pattern, text) for text in texts)]
+        require(not unmatched, f"the archive lacks rows that match {unmatched}")
         self.expected["stored_rows"] = dict(sorted(kinds.items()))
 
         # Only the markers of the two stores, which are at their top level, are not encrypted.

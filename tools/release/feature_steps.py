@@ -13,6 +13,8 @@ START_MS = 1_704_067_200_000  # 2024-01-01T00:00:00Z
 YEAR_2200_MS = 7_258_118_400_000
 # The last year in which a cell outside Redis can expire.
 YEAR_2199_MS = 7_226_582_400_000
+# The zone of every node.
+ZONE = "north"
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,7 @@
-"""Deleted and updated events, undone imports, an index on a property, and the roles `viewer` and `repair`."""
+"""Deleted and updated events with the rollups and metrics that follow them, undone imports, and an index on a property.
+
+It also has the roles `viewer` and `repair`.
+"""
 
 import json
 from typing import Any
@@ -31,6 +34,7 @@ def as_user(user: str, statement: str, expected: Any) -> Step:
 
 class Corrections(Feature):
     row_kinds = ("deletions", "source append", "freed event ids")
+    row_patterns = ("is_followed: true", "followed_hlc: [1-9]")
 
     def backed_up_writes(self) -> Steps:
         for user, role in [("mechanic", "repair"), ("visitor", "viewer")]:
@@ -53,6 +57,10 @@ class Corrections(Feature):
             "sum(damage) AS damage FROM events WHERE event_type = 'kill' GROUP BY 1",
             [],
         )
+        # Only the second attempt of `ivy` completes the funnel.
+        yield append("lab", event("ivy", "try", 0), event("ivy", "try", 10), event("ivy", "win", 11))
+        options = "funnel = 'try, win', funnel_window = '2 hours', funnel_attempt = 'best'"
+        yield lab(f"CREATE GAME METRICS WITH ({options})", [])
         yield append("lab", *kills(40, 20))
         yield load("kept", FILE_EVENTS)
         yield load("undone", FILE_EVENTS)
@@ -82,6 +90,8 @@ class Corrections(Feature):
         )
         yield lab("SELECT n, player_id, match_id, damage FROM events WHERE match_id IN ('m0', 'm1', 'm8') ORDER BY n")
         yield lab("SELECT day, kills, damage FROM damages ORDER BY 1")
+        yield lab("SELECT step, players FROM funnel ORDER BY 1", [[1, 1], [2, 1]])
+        yield lab("SELECT player_id, events FROM player_days WHERE day = '2024-01-02' ORDER BY 1")
         yield lab(
             "SELECT name, keys, is_ready FROM galoo.indexes", [["events_match_id_idx", "match_id", True]], waits=True
         )

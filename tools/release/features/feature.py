@@ -21,6 +21,8 @@ class Feature:
 
     # The kinds of rows, as `galoo debug rows` names them, that the archive must have in RocksDB.
     row_kinds: tuple[str, ...] = ()
+    # Regular expressions, each of which must match one of those rows as `feature_fixture.describe` prints it.
+    row_patterns: tuple[str, ...] = ()
 
     def __init__(self, original: SecureDeployment, keys: dict[str, str]) -> None:
         """The deployment and its client run only until the end of `unflushed_writes`."""
@@ -65,6 +67,18 @@ def lab(query: str, expected: Any = None, expires: bool = False, waits: bool = F
     return Step(["sql", "lab", query], expected, expires, waits=waits)
 
 
+def query(game: str, statement: str, expected: Any = None, waits: bool = False) -> Step:
+    return Step(["sql", game, statement], expected, waits=waits)
+
+
+def start_paused_job(game: str, name: str, statement: str, options: str = "") -> Steps:
+    """Starts a job of about a dozen rows, and pauses it between its first and its last row."""
+    yield query(game, f"CREATE JOB {name} WITH (rows_per_second = 2{options}) AS {statement}", [])
+    yield query(game, f"SELECT changed > 0 FROM galoo.jobs WHERE name = '{name}'", [[True]], waits=True)
+    yield query(game, f"PAUSE JOB {name}", [])
+    yield query(game, f"SELECT state, remaining > 2 FROM galoo.jobs WHERE name = '{name}'", [["paused", True]], True)
+
+
 def change(cell: str, value: Any, op: str = "put", **options: Any) -> dict[str, Any]:
     """Returns a mutation of the cell FAMILY:QUALIFIER."""
     family, qualifier = cell.split(":")
@@ -79,10 +93,16 @@ def write(player: str, *mutations: dict[str, Any], expected: Any = None, key: st
 
 def write_all(values: dict[str, dict[str, Any]]) -> Step:
     """Puts cells of several rows of `saga` in one transaction."""
+    return put_cells("saga", values)
+
+
+def put_cells(game: str, values: dict[str, dict[str, Any]]) -> Step:
+    """Puts cells of several rows in one transaction."""
     writes = [
         {"player_id": row, "mutations": [change(*cell) for cell in cells.items()]} for row, cells in values.items()
     ]
-    return Step(["http", "operator", "saga/transactions", {"writes": writes}], {"duplicate": False}, is_partial=True)
+    request = ["http", "operator", f"{game}/transactions", {"writes": writes}]
+    return Step(request, {"duplicate": False}, is_partial=True)
 
 
 def event(player: str, event_type: str, hour: float, **properties: Any) -> dict[str, Any]:

@@ -1,11 +1,17 @@
-"""Redis streams with consumer groups, further databases, and collections that have overflowed their row."""
+"""Redis streams with consumer groups, further databases, keys that have overflowed their row, and `SPOP` draws."""
 
-from feature_steps import YEAR_2200_MS, redis
+from dataclasses import replace
+
+from feature_steps import YEAR_2200_MS, Step, redis
 
 from features.feature import Feature, Steps
 
 # Strings of 1 MiB that fill half of the row `big`. They compress well, and a collection stays large without them.
 FILLERS = [f"{{big}}filler{number}" for number in range(8)]
+# Strings that other clients can read. Once they have 1 MiB each, the row is nearly full.
+PUBLIC_FILLERS = [f"{{big}}:filler{number}" for number in range(7)]
+# A set of this size stores the members that it has drawn for later pops.
+RAFFLE_MEMBERS = 260
 
 
 def grow(first: int, count: int) -> list[list[str]]:
@@ -22,6 +28,8 @@ def grow(first: int, count: int) -> list[list[str]]:
 
 class RedisKeys(Feature):
     row_kinds = ("overflow cell",)
+    # Overflow headers, their count, and a page of draws.
+    row_patterns = (r"^cell family=_galoo\.redis\+", r"^cell family=_galoo\.redis\.large", "player=raffle qualifier=p0")
 
     def backed_up_writes(self) -> Steps:
         # The stream needs several pages.
@@ -39,7 +47,16 @@ class RedisKeys(Feature):
         # Each collection has elements from before and after its overflow.
         yield redis(*grow(0, 20))
         yield redis(*(f"SETRANGE {key} {(1 << 20) - 1} x" for key in FILLERS), expected=[1 << 20] * len(FILLERS))
-        yield redis(*grow(20, 130), ["DEL", *FILLERS], expected=[130, 130, 130, 150, "21-0", len(FILLERS)])
+        yield redis(*grow(20, 130), expected=[130, 130, 130, 150, "21-0"])
+
+        # New keys, and new fields of a public hash, overflow too. An existing public string still grows in the row.
+        yield redis("HSET {big}:bag early 1", *(f"SET {key} x" for key in PUBLIC_FILLERS))
+        for key in PUBLIC_FILLERS:
+            yield redis(f"SETRANGE {key} {(1 << 20) - 1} x", expected=[1 << 20])
+        yield redis("HSET {big}:bag late 2 later 3", "SET {big}:note public", "SET {big}note private")
+        yield redis(["DEL", *FILLERS, *PUBLIC_FILLERS], expected=[len(FILLERS) + len(PUBLIC_FILLERS)])
+
+        yield redis(["SADD", "raffle", *map(str, range(RAFFLE_MEMBERS))], "SPOP raffle")
 
     def archived_writes(self) -> Steps:
         yield redis(*grow(150, 5), "HDEL {big} field-1 field-30", "XCLAIM rewards mailers second 0 11-1 JUSTID")
@@ -58,6 +75,9 @@ class RedisKeys(Feature):
             "XREADGROUP GROUP mailers first COUNT 1 STREAMS rewards >",
             expected=[{"error": "ERR"}, "102-1", 1, [["rewards", [["16-1", ["player", "p16", "item", "sword" * 8]]]]]],
         )
+        yield redis("HINCRBY {big}:bag late 5", "HDEL {big}:bag later", "APPEND {big}note !", expected=[7, 1, 8])
+        yield replace(redis("SPOP raffle 3"), is_partial=True)
+        yield redis("SCARD raffle", expected=[RAFFLE_MEMBERS - 4])
         yield redis("SELECT 15", "INCR key-7", "MOVE key-8 3", "MOVE key-9 3", expected=["OK", 8, 1, 1])
 
     def reads(self) -> Steps:
@@ -83,4 +103,9 @@ class RedisKeys(Feature):
             "LLEN {big}queue",
             "LRANGE {big}queue 17 22",
             "XRANGE {big}log - +",
+        )
+        yield redis("HGETALL {big}:bag", "HLEN {big}:bag", "MGET {big}:note {big}note", "SCARD raffle")
+        # The field that has overflowed is visible only to Redis clients.
+        yield Step(
+            ["sql", "redis", "SELECT qualifier FROM state WHERE player_id = 'big' AND family = 'bag'"], [["early"]]
         )
