@@ -45,8 +45,10 @@ interface Props {
 
 function Panels({ game, params, period, metrics: { tables, settings } }: Props): VNode {
   const prefixes = usePoll(game, (signal) => loadEntityPrefixes(game, signal), SLOW);
-  // Player counts wait for the prefixes. A node of an earlier release has none, and responds with an error.
-  const countsPlayers = Boolean(prefixes.data ?? prefixes.error);
+  // Player counts wait for the prefixes, because they would otherwise include entities.
+  const countsPlayers = Boolean(prefixes.data);
+  const afterPrefixes = (loaded: Loaded<Result>): Loaded<Result> =>
+    countsPlayers ? loaded : { ...loaded, error: prefixes.error };
   const has = (table: string): boolean => tables.includes("player_days") && tables.includes(table);
   const segment = toSegment(params, settings);
   const views = { hasSegments: has("daily_segments"), hasMinutes: has("daily_players") && has("metric_minutes") };
@@ -67,8 +69,8 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   const hasRevenue = has("daily_revenue");
   const hasSessions = has("daily_sessions");
   const active = useQuery(hasMetrics && queries.active(range, scope));
-  const online = useQuery(countsPlayers && queries.online(scope), LIVE, queries.online(scope));
-  const concurrent = useQuery(countsPlayers && queries.concurrent(period, scope));
+  const online = afterPrefixes(useQuery(countsPlayers && queries.online(scope), LIVE, queries.online(scope)));
+  const concurrent = afterPrefixes(useQuery(countsPlayers && queries.concurrent(period, scope)));
   const retention = useQuery(has("retention") && queries.retention(range, scope), SLOW);
   const revenue = useQuery(hasRevenue && queries.revenue(range, scope));
   const sessions = useQuery(hasSessions && queries.sessions(range), SLOW, period.key);
@@ -85,7 +87,7 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
   const revenueBefore = useQuery(isDrawn && hasRevenue && queries.revenue(previous, scope), SLOW, previousKey);
   const sessionsBefore = useQuery(isDrawn && hasSessions && queries.sessions(previous), SLOW, previousKey);
   const events = useQuery(isDrawn && queries.events(period, scope), EXPENSIVE);
-  const players = useQuery(countsPlayers && !hasMetrics && queries.players(period, scope), EXPENSIVE);
+  const players = afterPrefixes(useQuery(countsPlayers && !hasMetrics && queries.players(period, scope), EXPENSIVE));
   const funnel = useQuery(isDrawn && has("funnel") && queries.FUNNEL, EXPENSIVE, game);
   const scores = useQuery(isDrawn && has("leaderboard") && queries.BEST_SCORES, EXPENSIVE, game);
 
@@ -240,13 +242,12 @@ function Panels({ game, params, period, metrics: { tables, settings } }: Props):
       </div>
       {hasMetrics && missing.length > 0 && (
         <p class="note">
-          These options of <code>CREATE GAME METRICS</code> add more panels: {missing.join(", ")}.
+          These options of <code>ALTER GAME METRICS</code> add more panels: {missing.join(", ")}.
         </p>
       )}
       {hasMetrics && !settings.dimensions.length && (
         <p class="note">
-          These options of <code>CREATE GAME METRICS</code> add filters and breakdowns
-          {hasSessions ? "" : ", sessions and play time"}: {DIMENSIONS.join(", ")}.
+          These options of <code>ALTER GAME METRICS</code> add filters and breakdowns: {DIMENSIONS.join(", ")}.
         </p>
       )}
     </>

@@ -18,7 +18,7 @@ export interface Scope {
   settings: Settings;
   segment: Segment;
   entityPrefixes: string[];
-  /** The game metrics have the views `daily_segments` and `cohort_segments`. */
+  /** The game metrics have the views `daily_segments` and `cohort_segments`. Those of earlier releases may not. */
   hasSegments: boolean;
   /** The game metrics have the view `metric_minutes`. */
   hasMinutes: boolean;

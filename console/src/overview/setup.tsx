@@ -34,8 +34,8 @@ export function FirstEvent({ game }: { game: string }): VNode {
   );
 }
 
-/** Game clients send these dimensions. Each option selects the extended metrics, which have sessions by day. */
-const INITIAL_OPTIONS: Record<string, string> = { time_zone: "UTC", platform: "platform", build: "build" };
+/** Game clients send these dimensions. */
+const INITIAL_OPTIONS: Record<string, string> = { platform: "platform", build: "build" };
 
 interface Props {
   game: string;

@@ -1,6 +1,7 @@
 // A player's current cells, one page at a time.
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
+import { data } from "../api/rpc";
 import type { Cell } from "../generated/value_pb";
 import { usePoll } from "../state/requests";
 import { Field } from "../ui/controls";
@@ -10,7 +11,6 @@ import { Table, type TableColumn } from "../ui/table";
 import { secondText } from "../values/time";
 import { CellValue, type Player } from "./cells";
 import { EditDialog } from "./edit";
-import { readPage } from "./row";
 
 const PAGE_CELLS = 100;
 /** The families of Redis data, which only the Redis protocol may change. */
@@ -22,7 +22,7 @@ export function State({ player, canWrite }: { player: Player; canWrite: boolean 
   // The dialog keeps the cell as it was shown, so that a refresh cannot replace the version under an edit.
   const [editing, setEditing] = useState<{ cell?: Cell }>();
   const request = { ...player, family, limit: PAGE_CELLS, cursor: cursors.at(-1) };
-  const state = usePoll(JSON.stringify(request), (signal) => readPage(request, signal));
+  const state = usePoll(JSON.stringify(request), (signal) => data.get(request, { signal }));
 
   const columns: TableColumn<Cell>[] = [
     ["Cell", (cell) => `${cell.family}:${cell.qualifier}`],

@@ -67,8 +67,13 @@ pageTest("warnings and receipts are shown, with their cures", async (page) => {
   await confirm(page, "Close");
 
   await node.sql(game, "DROP GAME METRICS");
-  await node.sql(game, "CREATE GAME METRICS WITH (price = 'price')");
+  await node.sql(
+    game,
+    "CREATE ROLLUP sales AS SELECT time_bucket('1 day', event_time) AS day, sum(price) AS total FROM events GROUP BY 1",
+  );
   await node.append(game, [purchase("free")]);
+  await visit(page, "sql", { game, query: "SELECT * FROM sales" });
+  await button(page, "Run").click();
   await page.getByRole("link", { name: "Find these events" }).first().click();
   await button(page, "Run").click();
   await hasRows(panel(page, "Result"), [["ann", "free"]], [1, 3]);
