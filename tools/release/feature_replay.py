@@ -11,6 +11,9 @@ The results file has lists of checks. A check is a request (see feature_client.p
   restored_writes, restored_after    writes on that node, and the reads that follow them
 A check with `expires` holds only until the clock is confirmed, which moves cluster time from the recording to today.
 A check with `waits` is a read among writes, which is repeated until background work has produced its result.
+
+Nodes raise an old cluster version before they serve, so no check runs below the previous release's version.
+`correct` lists the recorded results that this changes.
 """
 
 import argparse
@@ -34,6 +37,20 @@ FIRST_PORT = 11_000
 Check = dict[str, Any]
 
 
+def correct(release: str, expected: dict[str, Any]) -> None:
+    """Replaces the results that a release recorded under rules which no serving cluster has any more."""
+    if release != "9544a2f":
+        return
+    # For a violated bound, `found` was the refused value at cluster version 2. It is now the stored value, if the cell
+    # exists. The stored outcome of an idempotency key, which has `duplicate`, keeps the old meaning.
+    for check in expected["writes"]:
+        match check["result"]:
+            case {"invariant": "gold", "found": -1, "duplicate": False}:
+                check["result"]["found"] = 50
+            case {"invariant": "bag", "found": 100, "duplicate": False}:
+                del check["result"]["found"]
+
+
 def verify(
     deployment: SecureDeployment, keys: dict[str, str], checks: list[Check], first_node: int = 0, poll: bool = True
 ) -> None:
@@ -55,6 +72,12 @@ def verify_replicas(deployment: SecureDeployment) -> None:
         wait_until(f"the replicas of {game} agree", agree)
 
 
+def versions_behind(deployment: SecureDeployment) -> int:
+    """Returns by how much the active cluster version is below the newest one of the binary."""
+    (status,) = deployment.galoo("status")
+    return int(status["cluster_version_max"] - status["cluster_version"])
+
+
 def restore_copy(deployment: SecureDeployment, expected: dict[str, Any]) -> None:
     """Restores the game `rpg` of the release's backup, without the log archive, as `early`."""
     backup = ["--from", REPOSITORY, "--backup", str(expected["backup_id"])]
@@ -69,6 +92,7 @@ def upgrade(site: Site, directory: Path, expected: dict[str, Any]) -> None:
         deployment.launch()
         # Polling could hide a transaction that is visible in part.
         verify(deployment, keys, expected["resolved"], poll=False)
+        require(versions_behind(deployment) <= 1, "the nodes serve below the previous release's cluster version")
         verify(deployment, keys, expected["before"])
         print("writing", flush=True)
         verify(deployment, keys, expected["writes"], poll=False)
@@ -76,6 +100,7 @@ def upgrade(site: Site, directory: Path, expected: dict[str, Any]) -> None:
 
         print("upgrading, backing up and restarting", flush=True)
         deployment.galoo("cluster", "upgrade")
+        wait_until("the cluster version is the newest", lambda: versions_behind(deployment) == 0)
         (backup,) = deployment.galoo("backup", "create", "--to", REPOSITORY)
         require(backup["id"] > expected["backup_id"], f"the new backup precedes the released one: {backup}")
         deployment.galoo("backup", "verify", "--from", REPOSITORY)
@@ -122,6 +147,7 @@ def replay(binary: Path, stem: Path) -> None:
     """Checks the fixture in STEM.tar.gz and STEM.expected.json."""
     archive = stem.with_suffix(".tar.gz")
     expected = json.loads(stem.with_suffix(".expected.json").read_text(encoding="utf-8"))
+    correct(stem.absolute().parent.name, expected)
     with tempfile.TemporaryDirectory(prefix="galoo-features-") as name:
         scratch = Path(name)
         with open_site(binary, expected["nodes"], scratch, FIRST_PORT) as site:

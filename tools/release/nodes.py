@@ -130,6 +130,7 @@ class Deployment:
         shared = ["--config", str(config)] if config else []
         if is_cluster:
             shared += ["--join", ",".join(node.grpc for node in self.nodes)]
+        # A node may need a quorum before it is ready, so none is awaited until all have been started.
         for node in self.nodes:
             addresses = ["--grpc", node.grpc, "--pg", node.pg, "--http", node.http]
             command = [str(self.binary), "server", "--data-dir", str(node.data), *addresses, *shared]
