@@ -131,6 +131,7 @@ sdks: ## write the packages of the SDKs to dist/sdk/; C# needs micromamba or the
 check: prepare-check ## check formatting, names and lints, and run the SDKs' unit tests; warnings are errors
 	@.ci/phase rustfmt cargo fmt --all --check
 	@.ci/phase 'retired words' tools/tidy/retired_words.py
+	@.ci/phase 'format tests' tools/tidy/format_tests.py
 	@.ci/phase version tools/release/sync_version.py --check
 	@.ci/phase 'ruff, mypy and shellcheck' .ci/lint-scripts
 	@for part in sdk/python sdk/typescript sdk/go console jepsen/porcupine tools/bench/loadgen \
@@ -176,7 +177,7 @@ ECOSYSTEM_TESTS := access::real_clients_ backup::backups_go_to_an_object_store c
 	examples::(pipeline|churn|recommend|fraud|rewards|chat|experiment|weather|schedule|dbt|lakehouse|dashboard) \
 	kafka::(the_java_|spark_|responses_equal_) kafka_ecosystem:: postgres_tools::adbc_ redis_libraries:: \
 	sdks::(every_sdk_|the_csharp_|the_cpp_|the_godot_|the_game_client_|a_page_in_chromium_|released::)
-RELEASES_TESTS := compat:: cluster::upgrade:: chaos::upgrade:: tls::a_cluster_of_the_previous_release_
+RELEASES_TESTS := compat:: cluster::upgrade:: chaos::upgrade::
 KNOWN_BUGS_TESTS := chaos::known_bugs::
 
 # Expands to nextest's filter for the tests whose names begin with one of $(1).

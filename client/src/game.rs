@@ -1,10 +1,10 @@
 //! The API for game backends: transactions, state, indexes, changes, events and leaderboards, with native values.
 //!
 //! Every write carries an idempotency key, which is random unless the caller gives one, so the client can retry it on
-//! any node until its [deadline](Client::with_deadline). Writes need cluster version 2.
+//! any node until its [deadline](Client::with_deadline).
 //!
 //! A backend can declare its indexes, leaderboards, entity kinds and tracked families at every start. Declarations need
-//! the `backend` role and cluster version 3. They are idempotent, so they are retried without a key.
+//! the `backend` role. They are idempotent, so they are retried without a key.
 //!
 //! ```no_run
 //! use galoo_client::{Client, game::json};

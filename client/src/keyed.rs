@@ -1,11 +1,7 @@
 //! Writes with idempotency keys: transactions and appends.
-//!
-//! A node that predates keys ignores an append's key, so a retry would store the events twice. The client therefore
-//! checks the cluster version before its first keyed write.
 
 use galoo_proto::{
-    ClusterVersion, IDEMPOTENCY_KEY_METADATA,
-    admin::TopologyRequest,
+    IDEMPOTENCY_KEY_METADATA,
     command::Rejection,
     data::{
         AppendRequest, AppendResponse, TransactRequest, Transacted, append_part, call, call_answer, transact_response,
@@ -14,7 +10,7 @@ use galoo_proto::{
 };
 use tonic::{Code, Request, metadata::AsciiMetadataValue};
 
-use crate::{Client, Error, Repeat, Result, To, producer, within_timeout};
+use crate::{Client, Error, Repeat, Result, To, producer};
 
 /// The result of an append with an idempotency key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,13 +63,11 @@ impl Client {
     /// Without an idempotency key, the request is retried only if it definitely had no effect. An event whose time is
     /// [`EVENT_TIME_UNSET`](galoo_proto::limits::EVENT_TIME_UNSET) gets the server's time.
     pub async fn transact(&self, request: TransactRequest) -> Result<Result<Transacted, Rejection>> {
-        self.require_version_3(request.version_3_feature()).await?;
         let repeat = if request.idempotency_key.is_empty() { Repeat::IfNotDone } else { Repeat::Always };
         let player = request.writes.first().map(|write| write.player_id.as_str());
         let to = player.map_or(To::Anyone, |player| To::LeaderOf { game: &request.game, player });
         let request = &request;
         let once = |addr: String| async move {
-            self.require_keys(&addr).await?;
             match self.call(&addr, call::Request::Transact(request.clone())).await? {
                 call_answer::Result::Transact(response) => Ok(response.result),
                 _ => Err(Error::Malformed("expected a Transact result")),
@@ -96,56 +90,12 @@ impl Client {
         let to = player.map_or(To::Anyone, |player| To::LeaderOf { game: &request.game, player });
         let (request, key) = (&request, &key);
         let once = |addr: String| async move {
-            self.require_keys(&addr).await?;
             let mut keyed = Request::new(request.clone());
             keyed.metadata_mut().insert(IDEMPOTENCY_KEY_METADATA, key.clone());
             let mut data = self.nodes.data(&addr)?;
             producer::decided(crate::call(data.append(keyed)).await?, Repeat::Always)
         };
         appended(&self.write(to, Repeat::Always, once).await?)
-    }
-
-    /// Returns whether the cluster supports transactions and idempotency keys, which need cluster version 2.
-    pub async fn supports_keys(&self) -> Result<bool> {
-        let once = |addr: String| async move { self.require_keys(&addr).await };
-        match self.at(To::Anyone, Repeat::Always, once).await {
-            Ok(()) => Ok(true),
-            Err(Error::Status { code: Code::FailedPrecondition, .. }) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Fails with `FAILED_PRECONDITION` if the cluster version is too old for keys. Transient errors become
-    /// `UNAVAILABLE`, because no write was sent.
-    async fn require_keys(&self, addr: &str) -> Result<()> {
-        // A player token cannot read the version, but only a cluster of version 3 issues one.
-        if self.nodes.has_keys.initialized() || self.has_player_token() {
-            return Ok(());
-        }
-        // Boxed, so that this rare path does not enlarge the future of every write.
-        let checked = Box::pin(within_timeout(self.nodes.has_keys.get_or_try_init(|| self.check_version(addr))));
-        match checked.await {
-            Ok(_) => Ok(()),
-            Err(error) if error.is_retryable() && !error.is_surely_not_done() => {
-                Err(Error::Status { code: Code::Unavailable, message: error.to_string() })
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn check_version(&self, addr: &str) -> Result<()> {
-        let mut admin = self.nodes.admin(addr)?;
-        let topology = admin.topology(TopologyRequest {}).await?.into_inner();
-        let (active, needed) = (ClusterVersion::from_number(topology.cluster_version), ClusterVersion::V2);
-        if active >= needed {
-            Ok(())
-        } else {
-            let message = format!(
-                "a transaction or an idempotency key needs cluster version {needed}, but the cluster is at version \
-                 {active}; upgrade every node, then run `galoo cluster upgrade`"
-            );
-            Err(Error::Status { code: Code::FailedPrecondition, message })
-        }
     }
 }
 

@@ -13,14 +13,7 @@ impl Client {
     /// Creates a leaderboard, and waits until it includes the existing values of its cell. That takes time in
     /// proportion to the game's state, and continues in the cluster if the call is cancelled.
     pub async fn create_leaderboard(&self, game: &str, leaderboard: Leaderboard) -> Result<Leaderboard> {
-        // An older node would create the leaderboard without the options that it does not know.
-        if leaderboard.needs_version_3() {
-            return Ok(self.send_declaration(game, leaderboard, true).await?.0);
-        }
-        let request = admin::CreateLeaderboardRequest { game: game.to_owned(), leaderboard: Some(leaderboard) };
-        let response =
-            self.admin(&request, |mut admin, request| async move { admin.create_leaderboard(request).await }).await?;
-        self.wait_for_backfill(game, response.status).await
+        Ok(self.send_declaration(game, leaderboard, true).await?.0)
     }
 
     /// Like [`Self::create_leaderboard`], but also succeeds if the leaderboard exists with an equal definition. Returns

@@ -557,7 +557,6 @@ impl Client {
     /// Without a producer, the request is retried only if it definitely had no effect. With one, the rejections
     /// `PRODUCER_FENCED` and `PRODUCER_EXPIRED` describe only the last attempt (see [`Producer`]).
     pub async fn mutate(&self, request: data::MutateRequest) -> Result<Result<Mutated, Rejection>> {
-        self.require_version_3(request.version_3_feature()).await?;
         let repeat = if request.producer.is_some() { Repeat::Always } else { Repeat::IfNotDone };
         let to = To::LeaderOf { game: &request.game, player: &request.player_id };
         let request = &request;
@@ -581,7 +580,6 @@ impl Client {
 
     /// Reads the same cells of several players, in request order. The read sees all players at one instant.
     pub async fn get_many(&self, request: data::GetManyRequest) -> Result<Vec<data::PlayerCells>> {
-        self.require_version_3(request.of_each.as_ref().and_then(data::GetRequest::version_3_feature)).await?;
         let rpc = |mut data: DataClient<Pool>, request| async move { data.get_many(request).await };
         Ok(self.call_data(To::Anyone, Repeat::Always, &request, rpc).await?.players)
     }

@@ -8,7 +8,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -22,7 +22,7 @@ use galoo_proto::{
     shard_map::ShardRanges,
     streams::ChannelPool,
 };
-use tokio::{sync::OnceCell, time::Instant};
+use tokio::time::Instant;
 use tonic::{
     body::Body,
     client::GrpcService,
@@ -48,10 +48,6 @@ pub(crate) struct Nodes {
     given: Vec<String>,
     pub(crate) connector: Arc<Connector>,
     state: Mutex<State>,
-    /// Set once the cluster is known to support idempotency keys. A cluster version never decreases.
-    pub(crate) has_keys: OnceCell<()>,
-    /// Set once the cluster is known to be at version 3 or later.
-    pub(crate) has_version_3: AtomicBool,
 }
 
 #[derive(Default)]
@@ -115,13 +111,7 @@ impl Nodes {
                 Ok(channel) => {
                     let channels = HashMap::from([(addr.clone(), (channel, task))]);
                     let state = State { channels, cursor, seed: cursor, ..State::default() };
-                    return Ok(Self {
-                        given,
-                        connector,
-                        state: Mutex::new(state),
-                        has_keys: OnceCell::new(),
-                        has_version_3: AtomicBool::new(false),
-                    });
+                    return Ok(Self { given, connector, state: Mutex::new(state) });
                 }
                 Err(error) => failed = Some(error),
             }
@@ -279,13 +269,7 @@ mod tests {
         let map = Map { addrs: HashMap::from([(3, "c".to_owned())]), ..Map::default() };
         let state = Mutex::new(State { map, ..State::default() });
         let given = vec!["a".to_owned(), "b".to_owned()];
-        let nodes = Nodes {
-            given,
-            connector: Arc::default(),
-            state,
-            has_keys: OnceCell::new(),
-            has_version_3: AtomicBool::new(false),
-        };
+        let nodes = Nodes { given, connector: Arc::default(), state };
         nodes.failed("a");
         nodes.failed("b");
         assert_eq!((nodes.any().as_str(), nodes.chosen().as_str()), ("c", "a"));

@@ -83,8 +83,7 @@ impl ConnectOptions {
         Self { credentials: Some(Credentials::Password { user: user.into(), password: password.into() }), ..self }
     }
 
-    /// Compresses all requests and responses of the data service. This pays off for large values on a slow network. A
-    /// node of a release before 0.3.0 refuses such requests.
+    /// Compresses all requests and responses of the data service. This pays off for large values on a slow network.
     pub fn with_gzip(self) -> Self {
         Self { uses_gzip: true, ..self }
     }

@@ -17,8 +17,6 @@ use crate::{GroupId, Result, members::Members};
 ///                | incarnations u64 | voters | outgoing | learners
 /// each node list: count u32 | node u64 ...                                        (all integers little-endian)
 /// ```
-///
-/// Version 2 has no `incarnations`. Version 1 also has no `members_index`, and its only node list is `voters`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupRecord {
     /// Whether this record is a tombstone. The group was removed from this node and can only be joined again, never
@@ -61,7 +59,7 @@ impl GroupRecord {
         bytes
     }
 
-    /// Decodes a record. Returns `None` if it is malformed or has a newer version.
+    /// Decodes a record. Returns `None` if it is malformed or has another version.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         fn number(bytes: &mut &[u8]) -> Option<u64> {
             let (head, tail) = bytes.split_first_chunk::<8>()?;
@@ -74,24 +72,17 @@ impl GroupRecord {
             (0..u32::from_le_bytes(*count)).map(|_| number(bytes)).collect()
         }
 
-        let ([version, destroyed], rest) = bytes.split_first_chunk::<2>()?;
-        let version = *version;
+        let ([RECORD_VERSION, destroyed], rest) = bytes.split_first_chunk::<2>()? else { return None };
         let destroyed = *destroyed != 0;
         bytes = rest;
 
         let keyspace = number(&mut bytes)?;
         let truncated_index = number(&mut bytes)?;
         let truncated_term = number(&mut bytes)?;
-        if !(1..=RECORD_VERSION).contains(&version) {
-            return None;
-        }
-
-        let members_index = if version >= 2 { number(&mut bytes)? } else { 0 };
-        let incarnations = if version >= 3 { number(&mut bytes)? } else { 0 };
-        let mut members = Members { voters: nodes(&mut bytes)?, ..Members::default() };
-        if version >= 2 {
-            (members.outgoing, members.learners) = (nodes(&mut bytes)?, nodes(&mut bytes)?);
-        }
+        let members_index = number(&mut bytes)?;
+        let incarnations = number(&mut bytes)?;
+        let members =
+            Members { voters: nodes(&mut bytes)?, outgoing: nodes(&mut bytes)?, learners: nodes(&mut bytes)? };
 
         // Trailing bytes mean that the record does not have the layout of its version.
         bytes.is_empty().then_some(Self {
@@ -162,13 +153,22 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_version_1_is_read() {
-        let mut bytes = vec![1, 0];
-        [7u64, 5, 2].iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
+    fn a_record_matches_its_golden_bytes() {
+        let mut bytes = vec![3, 0];
+        [7u64, 5, 2, 4, 1].iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
         bytes.extend_from_slice(&2u32.to_le_bytes());
         [1u64, 3].iter().for_each(|voter| bytes.extend_from_slice(&voter.to_le_bytes()));
-        let members = Members::voting(vec![1, 3]);
-        let record = GroupRecord { keyspace: 7, truncated_index: 5, truncated_term: 2, members, ..Default::default() };
+        bytes.extend_from_slice(&[0; 8]);
+        let record = GroupRecord {
+            destroyed: false,
+            keyspace: 7,
+            truncated_index: 5,
+            truncated_term: 2,
+            members: Members::voting(vec![1, 3]),
+            members_index: 4,
+            incarnations: 1,
+        };
+        assert_eq!(record.encode(), bytes);
         assert_eq!(GroupRecord::decode(&bytes), Some(record));
     }
 

@@ -2,7 +2,7 @@
 name: galoo
 
 x-galoo: &galoo
-  image: galoo:0.4.0
+  image: galoo:0.5.0
   pull_policy: never
   read_only: true
   tmpfs: [/tmp]

@@ -80,7 +80,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: galoo}
       containers:
         - name: galoo
-          image: galoo:0.4.0
+          image: galoo:0.5.0
           args: [server, --json]
           env:
             - name: NAMESPACE
@@ -172,7 +172,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: init
-          image: galoo:0.4.0
+          image: galoo:0.5.0
           args: [cluster, init]
           env:
             - name: NAMESPACE

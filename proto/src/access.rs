@@ -7,7 +7,6 @@ use std::fmt;
 pub use self::player_tokens::*;
 pub use crate::galoo::access::v1::*;
 use crate::{
-    ClusterVersion,
     meta::{ApiKeyRecord, ApiKeyScope},
     topic::{self, SYSTEM_GAME},
     validate::{self, Invalid},
@@ -125,15 +124,6 @@ impl Role {
     /// Returns whether the role applies to the whole cluster, and therefore has no target.
     pub fn is_cluster_wide(self) -> bool {
         matches!(self, Self::Operator | Self::Monitor)
-    }
-
-    /// Returns the first cluster version that has the role.
-    pub fn cluster_version(self) -> ClusterVersion {
-        if matches!(self, Self::Viewer | Self::Monitor | Self::Repair) {
-            ClusterVersion::V3
-        } else {
-            ClusterVersion::V2
-        }
     }
 
     /// Returns whether the role permits `action` on its game or topic.
@@ -274,11 +264,6 @@ impl ApiKeyScope {
     /// Returns whether a key with this scope belongs to a game.
     pub fn has_game(self) -> bool {
         self != Self::Kinesis && !self.role().is_cluster_wide()
-    }
-
-    /// Returns the first cluster version that has the scope.
-    pub fn cluster_version(self) -> ClusterVersion {
-        if self == Self::Kinesis { ClusterVersion::V3 } else { self.role().cluster_version() }
     }
 }
 

@@ -69,11 +69,6 @@ impl Leaderboard {
         if self.metadata_qualifier.is_empty() { of_score } else { &self.metadata_qualifier }
     }
 
-    /// Returns whether the definition uses a feature of cluster version 3.
-    pub fn needs_version_3(&self) -> bool {
-        self.is_partitioned() || self.has_metadata() || self.end_events || self.period() == Period::Monthly
-    }
-
     /// Returns the definition as the command line and the HTTP API show it. It omits the id, and unused options are
     /// null.
     pub fn to_json(&self) -> serde_json::Value {

@@ -50,8 +50,8 @@ pub const ENTITY_KINDS_MAX: usize = 64;
 pub const ENTITY_PREFIX_BYTES_MAX: usize = 64;
 /// Maximum number of id prefixes whose columns a shard records separately before they are declared as kinds.
 pub const ID_PREFIXES_MAX: usize = 32;
-/// Maximum number of cells whose columns `SELECT *` and the catalogs list in one table. Release 0.2.0 lists all, so the
-/// limit is far above the size of an item catalog. The time to plan `*` grows with the square of this number.
+/// Maximum number of cells whose columns `SELECT *` and the catalogs list in one table. The limit is far above the
+/// size of an item catalog. The time to plan `*` grows with the square of this number.
 pub const LISTED_CELLS_MAX: usize = 10_000;
 /// Maximum number of versions that a family keeps per cell.
 pub const CELL_VERSIONS_MAX: u32 = 100;
@@ -105,7 +105,7 @@ pub const TRANSACTION_PLAYERS_MAX: usize = 256;
 pub const TRANSACTION_WRITES_MAX: usize = 2_048;
 /// Maximum number of players in a transaction of the Redis protocol, where each key without a tag is a player.
 pub const REDIS_TRANSACTION_PLAYERS_MAX: usize = 10_000;
-/// Maximum size of such a transaction from cluster version 4. Renaming or storing a collection writes all its elements.
+/// Maximum size of such a transaction. Renaming or storing a collection writes all its elements.
 pub const REDIS_TRANSACTION_BYTES_MAX: usize = 24 << 20;
 /// Maximum size of the values that a transaction computes (counters, lists and sets) and of its changes to conserved
 /// sums.
@@ -140,7 +140,7 @@ pub const GROUP_SHARDS_MAX: u32 = 64;
 pub const GAME_SHARDS_MAX: u32 = 1_024;
 /// Maximum number of rollups in a game.
 pub const ROLLUPS_MAX: usize = 64;
-/// Maximum number of versions of all rollups in a game. Before cluster version 3 they count towards [`ROLLUPS_MAX`].
+/// Maximum number of versions of all rollups in a game. Before meta format 9 they count towards [`ROLLUPS_MAX`].
 pub const ROLLUP_VERSIONS_MAX: usize = 1_024;
 /// Maximum number of grouping and aggregate columns in a rollup.
 pub const ROLLUP_COLUMNS_MAX: usize = 64;

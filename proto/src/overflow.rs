@@ -1,4 +1,4 @@
-//! Overflow families, which hold the parts of Redis collections that do not fit in their row (cluster version 3).
+//! Overflow families, which hold the parts of Redis collections that do not fit in their row.
 //!
 //! An overflow cell belongs to its player, so it is split, moved, backed up and erased with the row. But it does not
 //! count towards the row's limits, has neither history nor expiry, and is not returned by reads of the whole row.

@@ -1,8 +1,8 @@
 //! Properties of cell values and of requests on player state, on which clients, nodes and shards must agree.
 
 use crate::{
-    data::{GetRequest, MutateRequest, TransactRequest},
-    value::{Cell, Mutation, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
+    data::GetRequest,
+    value::{Cell, Value, value::Kind},
 };
 
 /// 2^53. From here on, a float may be the rounded form of several integers.
@@ -37,7 +37,7 @@ pub fn kind_name(kind: &Kind) -> &'static str {
     }
 }
 
-/// Returns the [summand](Mutation::summand) with which a `sum` leaderboard follows the change of a number.
+/// Returns the [summand](crate::value::Mutation::summand) with which a `sum` leaderboard follows the change of a number.
 #[expect(clippy::cast_precision_loss, reason = "a sum that has a float is a float")]
 pub fn summand(old: Option<&Kind>, new: Option<&Kind>) -> Option<f64> {
     let number = |kind: Option<&Kind>| match kind? {
@@ -46,55 +46,6 @@ pub fn summand(old: Option<&Kind>, new: Option<&Kind>) -> Option<f64> {
         _ => None,
     };
     Some(number(new)? - number(old)?).filter(|difference| difference.is_finite())
-}
-
-/// Returns the name of the first feature that is used.
-fn first_used<const COUNT: usize>(features: [(&'static str, bool); COUNT]) -> Option<&'static str> {
-    features.into_iter().find_map(|(name, is_used)| is_used.then_some(name))
-}
-
-fn feature_of_write(preconditions: &[Precondition], mutations: &[Mutation]) -> Option<&'static str> {
-    let of_mutation = |mutation: &Mutation| {
-        first_used([
-            ("min or max", matches!(mutation.change, Some(Change::Min(_) | Change::Max(_)))),
-            ("a merge patch", matches!(mutation.change, Some(Change::MergePatch(_)))),
-            ("a clamp", mutation.clamp),
-            ("an absolute expiry", mutation.expires_at_ms.is_some()),
-            ("keeping an expiry", mutation.keep_expiry),
-        ])
-    };
-    if preconditions.iter().any(|condition| matches!(condition.test, Some(Test::LastWrite(_)))) {
-        return Some("a precondition on the last write");
-    }
-    mutations.iter().find_map(of_mutation)
-}
-
-impl Mutation {
-    /// Names a feature of the mutation that needs cluster version 4. An older replica would ignore it.
-    pub fn version_4_feature(&self) -> Option<&'static str> {
-        first_used([
-            ("skipping periodic leaderboards", self.skips_periodic_leaderboards),
-            ("a summand", self.summand.is_some()),
-            ("the time of a restored value", self.restored_from_ms.is_some()),
-        ])
-    }
-}
-
-impl MutateRequest {
-    /// Names a feature of the request that needs cluster version 3. An older node would ignore or misread it.
-    pub fn version_3_feature(&self) -> Option<&'static str> {
-        feature_of_write(&self.preconditions, &self.mutations)
-    }
-}
-
-impl TransactRequest {
-    /// Names a feature of the request that needs cluster version 3. An older node would ignore or misread it.
-    pub fn version_3_feature(&self) -> Option<&'static str> {
-        if !self.sources.is_empty() || !self.sinks.is_empty() {
-            return Some("a source or sink of one invariant");
-        }
-        self.writes.iter().find_map(|write| feature_of_write(&write.preconditions, &write.mutations))
-    }
 }
 
 impl GetRequest {
@@ -125,20 +76,11 @@ impl GetRequest {
         let (family, qualifier) = names.split_at_checked(usize::from(*family_bytes))?;
         Some((String::from_utf8(family.to_vec()).ok()?, String::from_utf8(qualifier.to_vec()).ok()?))
     }
-
-    /// Names a feature of the request that needs cluster version 3. An older node would ignore it.
-    pub fn version_3_feature(&self) -> Option<&'static str> {
-        first_used([
-            ("a read with a limit, a cursor or the reverse order", self.is_paged()),
-            ("the row's version in a partial read", self.with_row_version),
-        ])
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::value::PlayerWrite;
 
     #[test]
     fn only_floats_that_name_one_integer_are_integers() {
@@ -164,29 +106,6 @@ mod tests {
         assert_eq!(with(true, &cursor).cursor_cell(), Some((last.family, last.qualifier)));
         for invalid in [cursor.as_str(), "", "x", "00", "000261", "0001ff"] {
             assert_eq!(with(false, invalid).cursor_cell(), None, "{invalid}");
-        }
-    }
-
-    #[test]
-    fn every_new_field_of_a_write_needs_version_3() {
-        let of = |mutation| {
-            let write = PlayerWrite { mutations: vec![Mutation::default(), mutation], ..Default::default() };
-            TransactRequest { writes: vec![write], ..Default::default() }
-        };
-        let change = |change| of(Mutation { change: Some(change), ..Default::default() });
-        let released = TransactRequest { source: true, omit_put_values: true, ..change(Change::Increment(1)) };
-        assert_eq!(released.version_3_feature(), None);
-        for request in [
-            change(Change::Min(Value::default())),
-            change(Change::Max(Value::default())),
-            change(Change::MergePatch(Value::default())),
-            of(Mutation { clamp: true, ..Default::default() }),
-            of(Mutation { keep_expiry: true, ..Default::default() }),
-            of(Mutation { expires_at_ms: Some(1), ..Default::default() }),
-            TransactRequest { sources: vec!["gold".into()], ..Default::default() },
-            TransactRequest { sinks: vec!["gold".into()], ..Default::default() },
-        ] {
-            assert!(request.version_3_feature().is_some(), "{request:?}");
         }
     }
 }

@@ -126,18 +126,7 @@ impl CleanupPolicy {
     }
 }
 
-impl TopicSettings {
-    /// Returns these settings without those of compaction, which need cluster version 3.
-    pub fn without_compaction(self) -> Self {
-        Self {
-            cleanup_policy: None,
-            tombstone_retention_ms: None,
-            compaction_lag_ms_min: None,
-            compaction_lag_ms_max: None,
-            ..self
-        }
-    }
-}
+impl TopicSettings {}
 
 impl Topic {
     /// Returns a new topic with one partition and the default settings.

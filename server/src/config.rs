@@ -148,8 +148,6 @@ struct QueryFile {
     running_max: Option<u64>,
     cpu_percent: Option<u64>,
     write_p99_target_ms: Option<u64>,
-    /// Accepted for compatibility and ignored.
-    brief_cpu_percent: Option<u64>,
     rows_max: Option<u64>,
     timeout_ms: Option<u64>,
     memory_bytes_each: Option<u64>,
@@ -196,7 +194,6 @@ fn queries(
     // By default one query may use three quarters of the query memory, which leaves some for concurrent queries.
     let memory_bytes_each = within("query.memory_bytes_each", each, memory_max / 4 * 3, 1 << 20, memory_max)?;
     let running_max = within("query.running_max", file.running_max, 64, 1, 10_000)?;
-    within("query.brief_cpu_percent", file.brief_cpu_percent, 0, 0, 100)?;
     Ok(QueryConfig {
         spill_bytes_max: within("query.spill_bytes", file.spill_bytes, 16 * GIB, 0, 1 << 50)?,
         running_max: usize::try_from(running_max).unwrap_or(usize::MAX),

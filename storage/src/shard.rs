@@ -75,10 +75,8 @@ pub(crate) use crate::{
 
 /// The newest format of [`galoo_proto::command::Command`] and of the shard state that this binary supports.
 pub const FORMAT_VERSION: u32 = ClusterVersion::NEWEST.shard_format();
-/// The format of a shard's state until it applies a command of a newer format, so that older binaries can read it.
-const FORMAT_VERSION_INITIAL: u32 = ClusterVersion::V1.shard_format();
-/// The oldest shard state format that this binary reads. Earlier formats used smaller distinct-player sketches.
-const FORMAT_VERSION_MIN: u32 = 7;
+/// The format of the first release. A shard's state has it until it applies a command of a newer format.
+const FORMAT_VERSION_INITIAL: u32 = 10;
 
 /// The number of staged bytes above which apply writes its changes, if necessary between two commands of one entry.
 /// Deletions and list changes can stage far more bytes than their commands contain.
@@ -386,8 +384,12 @@ pub(crate) fn decode_state(bytes: Option<&[u8]>) -> Result<Option<record::ShardS
     if state.version > FORMAT_VERSION {
         return Err(Error::NewerFormat { subject: "shard state", found: state.version, supported: FORMAT_VERSION });
     }
-    if state.version < FORMAT_VERSION_MIN {
-        return Err(Error::OlderFormat { subject: "shard state", found: state.version, supported: FORMAT_VERSION_MIN });
+    if state.version < FORMAT_VERSION_INITIAL {
+        return Err(Error::OlderFormat {
+            subject: "shard state",
+            found: state.version,
+            supported: FORMAT_VERSION_INITIAL,
+        });
     }
     Ok(Some(state))
 }

@@ -127,7 +127,7 @@ use galoo_storage::{
     rollup::maintain::materialize::{Priority, StepLimits},
     row_file::Draft,
     scan::{Column, EventFilter},
-    segment::{FORMAT_VERSION_INITIAL, Layout, SegmentFiles},
+    segment::{Layout, SegmentFiles},
     shard::{Checksum, Shard},
     view::{Source, View},
 };
@@ -422,15 +422,10 @@ impl World {
             run_events_min: 2,
             player_events_min: 0,
             buffer_bytes: 1 << 10,
-            ..Layout::default()
         };
         let state = self.shard.state();
-        match self.log.len() % 3 {
-            // Each run has every column, so tiny runs of a wide shard would take long.
-            _ if state.last_seq > SMALL_SHARD_EVENTS_MAX || state.properties > 100 => Layout::default(),
-            0 => Layout { version: FORMAT_VERSION_INITIAL, ..small },
-            _ => small,
-        }
+        // Each run has every column, so tiny runs of a wide shard would take long.
+        if state.last_seq > SMALL_SHARD_EVENTS_MAX || state.properties > 100 { Layout::default() } else { small }
     }
 
     /// Seals the open chunk.

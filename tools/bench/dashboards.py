@@ -2,7 +2,7 @@
 """The game metrics of the reference game, while events arrive, are corrected and are erased.
 
 Each measurement starts one node with default settings on a copy of the same history: 60 days in eight shards,
-compacted, with the extended game metrics and their summaries. Live events arrive over HTTP, in batches of 20 events of
+compacted, with the game metrics and their summaries. Live events arrive over HTTP, in batches of 20 events of
 one player. Exits with 1 if a median misses its goal. The parts are:
 
 live      The latency of the queries of the console's overview beside live events, erasures and corrections. The queries
@@ -114,7 +114,7 @@ def latency_ms(client: Client, sql: str, max_staleness_ms: int | None = None) ->
 
 
 def overview() -> dict[str, str]:
-    """Returns the overview's statements for the extended metrics, as in console/src/overview/queries.ts."""
+    """Returns the overview's statements for the game metrics, as in console/src/overview/queries.ts."""
     day_end = (int(time.time()) // soak_dashboard.DAY_SECONDS + 1) * soak_dashboard.DAY_SECONDS
     span = 30 * soak_dashboard.DAY_SECONDS
     minute_end = (int(time.time()) // 60 + 1) * 60

@@ -18,7 +18,7 @@ pub struct Aliased {
 
 impl Game {
     /// Moves the past and future events of `from`, such as an anonymous id, to the player `to`. The call is safe to
-    /// repeat, and needs cluster version 3.
+    /// repeat.
     ///
     /// Fails with [`Reason::AliasRefused`] if `from` has state, has aliases, is an alias of another player, or would
     /// become its own alias.

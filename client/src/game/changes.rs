@@ -151,7 +151,7 @@ pub struct Watch {
 
 impl Game {
     /// Subscribes to the changes of tracked families. With [`WatchStart::Now`], every change that is committed after
-    /// this call returns is delivered. Needs cluster version 3.
+    /// this call returns is delivered.
     ///
     /// The code `out_of_range`, here or from [`Watch::next_batch`], means that changes after the cursor are missing.
     /// Start again with a snapshot. With a player token, the filter must name the player and the families.
@@ -174,7 +174,6 @@ impl Game {
             start: start.into(),
             ..Default::default()
         };
-        self.client.require_version_3(Some("a subscription to state changes")).await?;
 
         let mut watch = Watch { request, pages: Pages::new(&self.client), first: None, is_caught_up: false };
         let first = watch.next_batch().await?;

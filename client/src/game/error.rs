@@ -66,8 +66,7 @@ pub struct Rejected {
     pub write: Option<usize>,
     /// The index of the failed precondition or mutation within that write.
     pub index: Option<usize>,
-    /// The cell's value before the transaction, or the change of a conserved sum. Before cluster version 3, a violated
-    /// bound of an invariant gives the cell's new value.
+    /// The cell's value before the transaction, or the change of a conserved sum.
     pub found: Option<Value>,
     /// The version of the cell or row that was found, or 0 if it is absent.
     pub found_version: u64,

@@ -144,7 +144,7 @@ impl Leaderboard {
         self.read(Query::Among(Among { player_ids: owned_names(player_ids) })).await
     }
 
-    /// Removes a player from the selected period and partition. Needs cluster version 3.
+    /// Removes a player from the selected period and partition.
     ///
     /// Returns the number of removed entries, which omits those that an interrupted attempt removed. The player's cells
     /// remain, and a later write of the score starts a new entry in the current period.
@@ -159,7 +159,6 @@ impl Leaderboard {
 
     async fn remove_entries(&self, player_id: &str, all_periods: bool) -> Result<u64> {
         let client = &self.game.client;
-        client.require_version_3(Some("removing a player from a leaderboard")).await?;
         let request = RemoveLeaderboardEntriesRequest {
             game: self.game.name().to_owned(),
             leaderboard: self.name.clone(),
@@ -174,8 +173,6 @@ impl Leaderboard {
     }
 
     async fn read(&self, query: Query) -> Result<Standings> {
-        // A node of release 0.2.0 would ignore the partition.
-        self.game.client.require_version_3(self.partition.is_some().then_some("a partition of a leaderboard")).await?;
         let request = ReadLeaderboardRequest {
             game: self.game.name().to_owned(),
             leaderboard: self.name.clone(),

@@ -82,7 +82,7 @@ impl Player {
 
 /// The cells that [`Game::read`] returns for each player.
 ///
-/// A response has at most 4 MiB. Read a larger row in pages, which need cluster version 3:
+/// A response has at most 4 MiB. Read a larger row in pages:
 ///
 /// ```no_run
 /// use galoo_client::game::Selection;
@@ -142,7 +142,7 @@ impl Selection {
         Self(GetRequest { cursor: cursor.to_owned(), ..self.0 })
     }
 
-    /// Returns [`Player::version`] even if only a part of the row is read. Needs cluster version 3.
+    /// Returns [`Player::version`] even if only a part of the row is read.
     pub fn with_row_version(self) -> Self {
         Self(GetRequest { with_row_version: true, ..self.0 })
     }
@@ -189,13 +189,10 @@ impl Game {
 
         // One player's read goes to the shard's leader, on the call stream.
         if let [player_id] = player_ids.as_slice() {
-            let request = GetRequest { player_id: player_id.clone(), ..of_each.clone() };
+            let request = GetRequest { player_id: player_id.clone(), ..of_each };
             let GetResponse { cells, row_version, cursor } = self.client.get_page(request).await?;
-            // Before release 0.3.0, only `GetMany` returns the version of an entire row.
-            if row_version.is_some() || !of_each.is_of_current_row() {
-                let player = PlayerCells { player_id: player_id.clone(), cells, row_version, cursor };
-                return Ok(vec![Player::from_proto(player)]);
-            }
+            let player = PlayerCells { player_id: player_id.clone(), cells, row_version, cursor };
+            return Ok(vec![Player::from_proto(player)]);
         }
 
         // Boxed, so that the read of one player has a small future.

@@ -166,9 +166,7 @@ impl Subscription {
         for event in &page.events {
             self.cursor.advance(event.shard, event.seq);
         }
-        // A node of release 0.2.0 ignores the filter.
-        let selected = page.events.into_iter().filter(|event| request.selects(event));
-        Ok(selected.map(StoredEvent::from_proto).collect())
+        Ok(page.events.into_iter().map(StoredEvent::from_proto).collect())
     }
 }
 

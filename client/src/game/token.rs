@@ -61,7 +61,7 @@ impl fmt::Debug for PlayerToken {
 }
 
 impl Game {
-    /// Issues a token for a player. Needs an API key with the `backend` role, and cluster version 3.
+    /// Issues a token for a player. Needs an API key with the `backend` role.
     ///
     /// ```no_run
     /// use galoo_client::game::TokenOptions;
@@ -73,7 +73,6 @@ impl Game {
     /// # }
     /// ```
     pub async fn issue_token(&self, player_id: &str, options: TokenOptions) -> Result<PlayerToken> {
-        self.client.require_version_3(Some("a player token")).await?;
         let request =
             IssuePlayerTokenRequest { game: self.name().to_owned(), player_id: player_id.to_owned(), ..options.0 };
         let issued = self.client.issue_player_token(request).await?;

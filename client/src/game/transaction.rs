@@ -93,14 +93,14 @@ impl Transaction {
     }
 
     /// Instead of [`Self::source`], allows only the sums of one invariant to increase. Each further call adds another
-    /// invariant. Needs cluster version 3.
+    /// invariant.
     pub fn source_of(&mut self, invariant: &str) -> &mut Self {
         self.sources.push(invariant.to_owned());
         self
     }
 
     /// Instead of [`Self::sink`], allows only the sums of one invariant to decrease. Each further call adds another
-    /// invariant. Needs cluster version 3.
+    /// invariant.
     pub fn sink_of(&mut self, invariant: &str) -> &mut Self {
         self.sinks.push(invariant.to_owned());
         self
@@ -215,8 +215,7 @@ impl Write {
         self.mutate(family, qualifier, Change::Increment(amount))
     }
 
-    /// Stores the lower of the cell's number and a finite `number`. An absent cell takes `number`. Needs cluster
-    /// version 3.
+    /// Stores the lower of the cell's number and a finite `number`. An absent cell takes `number`.
     pub fn min(&mut self, family: &str, qualifier: &str, number: impl Into<Value>) -> &mut Self {
         self.mutate(family, qualifier, Change::Min(number.into().into_proto()))
     }
@@ -227,7 +226,7 @@ impl Write {
     }
 
     /// Applies a JSON object as a merge patch (RFC 7396), in which null removes a member. An absent cell counts as an
-    /// empty object. Needs cluster version 3.
+    /// empty object.
     pub fn merge_patch(&mut self, family: &str, qualifier: &str, patch: impl Into<Json>) -> &mut Self {
         self.mutate(family, qualifier, Change::MergePatch(Value::Json(patch.into()).into_proto()))
     }
@@ -273,8 +272,7 @@ impl Write {
         self.modify("ceiling must follow an increment", |mutation| mutation.ceiling = Some(ceiling))
     }
 
-    /// Makes the preceding increment stop at its floor or ceiling, instead of rejecting the transaction. Needs cluster
-    /// version 3.
+    /// Makes the preceding increment stop at its floor or ceiling, instead of rejecting the transaction.
     pub fn clamp(&mut self) -> &mut Self {
         self.modify("clamp must follow an increment", |mutation| mutation.clamp = true)
     }
@@ -294,13 +292,13 @@ impl Write {
     }
 
     /// Instead of [`Self::ttl`], expires the value of the preceding mutation at a time in Unix milliseconds. A time in
-    /// the past deletes the cell. Needs cluster version 3.
+    /// the past deletes the cell.
     pub fn expires_at_ms(&mut self, time_ms: u64) -> &mut Self {
         self.modify("expires_at_ms must follow a mutation", |mutation| mutation.expires_at_ms = Some(time_ms))
     }
 
     /// Makes the preceding mutation leave the expiry of an existing cell unchanged. A TTL or an expiry time then
-    /// applies only to a new cell. Needs cluster version 3.
+    /// applies only to a new cell.
     pub fn keep_expiry(&mut self) -> &mut Self {
         self.modify("keep_expiry must follow a mutation", |mutation| mutation.keep_expiry = true)
     }

@@ -5,7 +5,6 @@ use galoo_proto::{
     limits::ROW_CELLS_MAX,
     value::{Precondition, precondition::Test},
 };
-use tonic::Code;
 
 use super::{Error, Game, Player, Reason, Result, Selection, Transaction, Write, owned_names};
 use crate::Backoff;
@@ -86,7 +85,6 @@ impl Game {
     }
 
     /// Like [`Game::update`], but reads only the selected cells. A change of any cell of a row is still a conflict.
-    /// Needs cluster version 3.
     pub async fn update_selected<T, E: From<Error>>(
         &self,
         player_ids: &[impl AsRef<str>],
@@ -96,10 +94,7 @@ impl Game {
         if selection.0.as_of != 0 {
             return Err(Error::Invalid("an update cannot read past state".to_owned()).into());
         }
-        // A read of the entire row returns its version anyway, also before cluster version 3.
-        let is_entire_row = selection.0.family.is_empty() && !selection.0.is_paged();
-        let selection = if is_entire_row { selection } else { selection.with_row_version() };
-        self.update_in_scope(owned_names(player_ids), &selection, Scope::Row, decide).await
+        self.update_in_scope(owned_names(player_ids), &selection.with_row_version(), Scope::Row, decide).await
     }
 
     /// Like [`Game::update_selected`], but only a change of the selected cell is a conflict, including its creation,
@@ -165,22 +160,17 @@ impl Game {
 
     /// Reads the players of an update. Returns `None` if a row changed between two of its pages.
     async fn read_for_update(&self, player_ids: &[String], selection: &Selection) -> Result<Option<Rows>> {
-        let too_large = match self.read_ids(player_ids.to_vec(), selection.clone()).await {
+        match self.read_ids(player_ids.to_vec(), selection.clone()).await {
             Ok(players) => return Ok(Some(Rows { players, is_snapshot: true })),
-            Err(error) if error.to_string().contains(RESPONSE_TOO_LARGE) => error,
+            Err(error) if error.to_string().contains(RESPONSE_TOO_LARGE) => {}
             Err(error) => return Err(error),
-        };
+        }
 
         let mut players = Vec::new();
         for player_id in player_ids {
             // Boxed, so that this rare path does not enlarge the allocation of every update.
-            match self.read_in_pages(player_id, selection).boxed().await {
-                Ok(Some(player)) => players.push(player),
-                Ok(None) => return Ok(None),
-                // A cluster below version 3 refuses pages, which would hide the cause.
-                Err(error) if error.has_status(Code::FailedPrecondition) => return Err(too_large),
-                Err(error) => return Err(error),
-            }
+            let Some(player) = self.read_in_pages(player_id, selection).boxed().await? else { return Ok(None) };
+            players.push(player);
         }
         Ok(Some(Rows { is_snapshot: players.len() == 1, players }))
     }

@@ -212,7 +212,7 @@ impl Archive {
     pub(crate) async fn round(&mut self) -> Result<Round> {
         let node = self.node.clone();
         let closed = node.backups().last_closable_time();
-        let close = Request::Close(Close { pause: 0, hlc: closed.0 });
+        let close = Request::Close(Close { hlc: closed.0 });
         let responses = peers::call_each(&node, &peers::reachable(&node), close).await;
         let confirmed: Vec<_> =
             responses.into_iter().filter(|(_, response)| response.is_ok()).map(|(id, _)| id).collect();

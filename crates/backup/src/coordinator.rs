@@ -101,7 +101,6 @@ fn publish_metrics(meta: &MetaState, report: Option<CoordinatorReport>) {
 
 /// Opens a repository that the meta group has registered, and checks that it is still the same one.
 async fn registered_repository(node: &Node, location: &str) -> Result<Repository> {
-    node.local().require_version(node.config().object_version(), "an encrypted backup")?;
     let repository = Repository::open(location, &node.config().encryption).await?;
     let is_same = |record: &RepositoryRecord| record.location == location && record.id == repository.marker().id;
     if node.meta().backups().repositories.iter().any(is_same) {

@@ -1,7 +1,7 @@
 //! Has the node with a group's snapshot copy it to the repository, so that a backup's data passes through no other node.
 //!
-//! The coordinator makes the copy itself, from blocks that the node serves, if the node runs release 0.2.0, does not see
-//! the repository or has another encryption key.
+//! The coordinator makes the copy itself, from blocks that the node serves, if the node does not see the repository or
+//! has another encryption key.
 
 use std::{sync::Arc, time::Duration};
 
@@ -88,7 +88,7 @@ async fn delegate(
     };
     match follow.await {
         Ok(index) => object_ref(&index).map(Some),
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => Ok(None),
+        Err(status) if status.code() == Code::FailedPrecondition => Ok(None),
         Err(status) => Err(peers::failed(source, &status)),
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures::future::join_all;
@@ -11,8 +11,8 @@ use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_consensus::GroupId;
 use galoo_node::{LogCut, Node};
 use galoo_proto::{
-    ClusterVersion, Hlc, NodeId,
-    backup_peer::{self, Close, ReadLog, backup_peer_request::Request},
+    Hlc, NodeId,
+    backup_peer::{self, ReadLog, backup_peer_request::Request},
     meta::ShardRecord,
     topic::SYSTEM_GAME,
 };
@@ -26,8 +26,6 @@ const READS_MAX: usize = 16;
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of cuts that may fail because the meta state changed meanwhile.
 const META_CHANGES_MAX: usize = 10;
-/// The longest write pause for a cut before cluster version 3.
-const PAUSE: Duration = Duration::from_millis(500);
 
 /// The last index that has been copied, by group.
 pub(crate) type Positions = BTreeMap<u64, u64>;
@@ -41,7 +39,7 @@ pub(crate) fn live_shards(meta: &MetaState) -> Vec<&ShardRecord> {
 /// Returns whether backups and the log archive may go on without a game while it is unavailable. They always need the
 /// system game, which holds the checkpoints of every game's pipes.
 pub(crate) fn may_omit(meta: &MetaState, game: u64) -> bool {
-    meta.cluster_version() >= ClusterVersion::V3 && meta.game(SYSTEM_GAME).is_none_or(|system| system.id != game)
+    meta.game(SYSTEM_GAME).is_none_or(|system| system.id != game)
 }
 
 /// Returns the meta group and the groups of [`live_shards`], without those of the games in `omitted`.
@@ -71,21 +69,15 @@ pub(crate) struct LogStatus {
     pub(crate) ends: BTreeMap<u64, LogEnd>,
     /// The nodes with a replica of each group. The list is empty for a group that was reported only as destroyed.
     pub(crate) replicas: BTreeMap<u64, Vec<NodeId>>,
-    /// The highest HLC of the nodes.
-    hlc: Hlc,
 }
 
 impl LogStatus {
     /// Queries all reachable nodes. They also report the destroyed groups from `destroyed_from` on.
     pub(crate) async fn take(node: &Arc<Node>, destroyed_from: Option<u64>) -> Self {
-        Self::of(node, &peers::reachable(node), backup_peer::Survey { destroyed_from, ..Default::default() }).await
-    }
-
-    async fn of(node: &Arc<Node>, nodes: &[NodeId], request: backup_peer::Survey) -> Self {
+        let request = Request::Survey(backup_peer::Survey { destroyed_from });
         let mut log_status = Self::default();
-        for (node, response) in peers::call_each(node, nodes, Request::Survey(request)).await {
+        for (node, response) in peers::call_each(node, &peers::reachable(node), request).await {
             let response = response.unwrap_or_default();
-            log_status.hlc = log_status.hlc.max(Hlc(response.hlc));
             for replica in response.replicas {
                 log_status.replicas.entry(replica.group).or_default().extend((!replica.destroyed).then_some(node));
                 let Some(index) = replica.final_index.or(replica.read_index) else { continue };
@@ -132,9 +124,6 @@ pub(crate) struct Cut {
 impl Cut {
     /// Takes a cut of all groups but those of the games in `omitted`.
     pub(crate) async fn take(node: &Arc<Node>, omitted: &BTreeSet<u64>) -> Result<Self> {
-        if node.local().cluster_version() < ClusterVersion::V3 {
-            return Self::take_with_pause(node, omitted).await;
-        }
         // The meta group is not held, because its state decides which groups are. It must not change meanwhile.
         for _ in 0..META_CHANGES_MAX {
             let meta_index = node.backups().meta_index().await?;
@@ -154,42 +143,6 @@ impl Cut {
             return Ok(Self { log_status, indexes, meta, hlc: closed });
         }
         Err(Error::Unavailable("the cluster's metadata keeps changing".to_owned()))
-    }
-
-    /// Pauses all writes until two log statuses in a row agree, which takes a few round trips. No group has committed
-    /// anything between them, so the result depends on no clock, and holds even if a leader ignores the pause.
-    async fn take_with_pause(node: &Arc<Node>, omitted: &BTreeSet<u64>) -> Result<Self> {
-        // Writes are paused only if that is likely to succeed, and a node that does not respond is left out.
-        let groups = live_groups(&*node.backups().meta_for_backup().await?, omitted);
-        let log_status = LogStatus::take(node, None).await;
-        log_status.indexes(&groups)?;
-        let leaders: BTreeSet<_> = log_status.ends.values().map(|end| end.node).collect();
-        let leaders = Vec::from_iter(leaders);
-        let pause = rand::random_range(1..=u64::MAX);
-        let point = Self::while_paused(node, &leaders, pause, omitted).await;
-        let hlc = point.as_ref().map_or(0, |point| point.hlc.0);
-        peers::broadcast(node, Request::Close(Close { pause, hlc })).await;
-        point
-    }
-
-    async fn while_paused(node: &Arc<Node>, leaders: &[NodeId], pause: u64, omitted: &BTreeSet<u64>) -> Result<Self> {
-        let pause_timeout_ms = PAUSE.as_millis().try_into().unwrap_or(u32::MAX);
-        let request = backup_peer::Survey { pause, pause_timeout_ms, destroyed_from: None };
-        let began = Instant::now();
-        let mut before = LogStatus::of(node, leaders, request).await;
-        loop {
-            let meta = node.backups().meta_for_backup().await?;
-            let groups = live_groups(&meta, omitted);
-            let log_status = LogStatus::of(node, leaders, request).await;
-            let indexes = log_status.indexes(&groups)?;
-            if before.indexes(&groups).is_ok_and(|before| before == indexes) {
-                return Ok(Self { hlc: log_status.hlc, log_status, indexes, meta });
-            }
-            if began.elapsed() >= PAUSE {
-                return Err(Error::Unavailable(format!("writes were still committing after a pause of {PAUSE:?}")));
-            }
-            before = log_status;
-        }
     }
 }
 

@@ -37,7 +37,7 @@ use galoo_node::{
     access::{AuditEntry, Client},
 };
 use galoo_proto::{
-    ClusterVersion, NodeId,
+    NodeId,
     restore::{
         CancelRestoreRequest, GetRestoreRequest, GetRestoreResponse, RestoreStatus, ResumeRetentionRequest,
         ResumeRetentionResponse, StartRestoreRequest,
@@ -180,9 +180,8 @@ impl RestoreService {
         self.latest.lock().expect("restore lock poisoned")
     }
 
-    fn admit(&self, node: &Node, request: &StartRestoreRequest) -> Result<Arc<Progress>, Status> {
+    fn admit(&self, request: &StartRestoreRequest) -> Result<Arc<Progress>, Status> {
         check(request)?;
-        node.local().require_version(ClusterVersion::V2, "a restore")?;
         let mut latest = self.latest();
         if latest.as_ref().is_some_and(|progress| progress.is_running()) {
             return Err(Status::failed_precondition(
@@ -226,7 +225,7 @@ impl Restore for RestoreService {
         let node = self.node_handle.node()?;
         let client = request.extensions().get::<Client>().cloned();
         let request = request.into_inner();
-        let admitted = self.admit(node, &request);
+        let admitted = self.admit(&request);
         let game = request.game.clone();
         let detail = describe(&request);
         if let Ok(progress) = &admitted {

@@ -11,7 +11,6 @@ use galoo_node::{
     access::{AuditEntry, Client},
 };
 use galoo_proto::{
-    ClusterVersion,
     backup::{
         BackupStatus, CancelBackupRequest, CreateBackupRequest, GetBackupStatusRequest, Job, JobResult,
         ListBackupsRequest, ListBackupsResponse, ReleaseRepositoryRequest, RepositoryRecord, Schedule,
@@ -65,8 +64,6 @@ fn rate(bytes_per_second: u64) -> Result<u64> {
 /// Creates the repository if necessary, checks that all reachable nodes see it, and registers it for erasures. Returns
 /// its normalized location.
 async fn prepare(node: &Arc<Node>, location: &str) -> Result<String> {
-    node.local().require_version(ClusterVersion::V2, "backups")?;
-    node.local().require_version(node.config().object_version(), "an encrypted backup")?;
     let location = normalized(location)?;
     let id = Repository::create(&location, &node.identity().cluster_id, &node.config().encryption).await?.marker().id;
     let probe = backup_peer_request::Request::Probe(location.clone());

@@ -18,9 +18,8 @@ use galoo_client::Client;
 use galoo_proto::{
     Hlc,
     data::{
-        AppendRequest, EventFilter, GetRequest, MutateRequest, Projection, PropertyCondition, QualifierRange,
-        ScanGameRequest, ScanPlayerRequest, ShardPosition, TailRequest, TransactRequest,
-        property_condition::Test as PropertyTest,
+        AppendRequest, EventFilter, GetRequest, Projection, PropertyCondition, QualifierRange, ScanGameRequest,
+        ScanPlayerRequest, ShardPosition, TailRequest, TransactRequest, property_condition::Test as PropertyTest,
     },
     duration::duration_or_never_ms,
     limits::PLAYER_ID_BYTES_MAX,
@@ -79,13 +78,9 @@ pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
     };
     let request = AppendRequest { game: args.game.into_name(), producer: None, events: vec![event] };
     let client = args.connection.connect().await?;
-    let (stored, duplicate) = if args.key.is_given() || client.supports_keys().await? {
-        let appended = client.append_once(request, &args.key.or_random()).await?;
-        let duplicate = appended.duplicate && args.key.is_given();
-        (if duplicate { 0 } else { appended.stored }, duplicate)
-    } else {
-        (client.append(request).await?.stored, false)
-    };
+    let appended = client.append_once(request, &args.key.or_random()).await?;
+    let duplicate = appended.duplicate && args.key.is_given();
+    let stored = if duplicate { 0 } else { appended.stored };
     if args.connection.json {
         output::line(json!({"events_stored": stored, "duplicate": duplicate}))
     } else if duplicate {
@@ -434,17 +429,11 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
         }
     }
     let events = event.into_iter().collect();
-    let (values, version, duplicate) = if args.key.is_given() || args.sums.is_given() || client.supports_keys().await? {
-        let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
-        let request = TransactRequest { game, writes, idempotency_key: args.key.or_random(), ..args.sums.marks() };
-        let committed =
-            args.key.commit(&client, request).await?.map_err(|rejected| Failure::Refused(rejected.detail))?;
-        (committed.results.into_iter().next().unwrap_or_default().values, committed.version, committed.duplicate)
-    } else {
-        let request = MutateRequest { game, player_id, preconditions, mutations, events, ..Default::default() };
-        let mutated = client.mutate(request).await?.map_err(|rejected| Failure::Refused(rejected.detail))?;
-        (mutated.values, mutated.version, false)
-    };
+    let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
+    let request = TransactRequest { game, writes, idempotency_key: args.key.or_random(), ..args.sums.marks() };
+    let committed = args.key.commit(&client, request).await?.map_err(|rejected| Failure::Refused(rejected.detail))?;
+    let (version, duplicate) = (committed.version, committed.duplicate);
+    let values = committed.results.into_iter().next().unwrap_or_default().values;
     let value = values.first().map_or(serde_json::Value::Null, output::value_json);
     if args.connection.json {
         output::line(json!({"value": value, "version": version, "duplicate": duplicate}))
@@ -612,15 +601,13 @@ pub(super) async fn tail(args: TailArgs) -> Result<(), Failure> {
     let request =
         TailRequest { game: game.into_name(), after, from_start, through, until_now, player_ids, event_types };
     let ends = until_now || !request.through.is_empty();
-    let mut pages = client.tail(request.clone()).await?.boxed();
+    let mut pages = client.tail(request).await?.boxed();
     if !ends && std::io::stderr().is_terminal() {
         output::stderr_line("waiting for events; press Ctrl-C to stop");
     }
     let mut left = if args.limit == 0 { usize::MAX } else { args.limit };
     while let Some(page) = pages.next().await {
         let mut page = page?.events;
-        // A node of release 0.2.0 ignores the filters.
-        page.retain(|stored| request.selects(stored));
         page.truncate(left);
         left -= page.len();
         output::printed(print_events(&page, args.connection.json))?;

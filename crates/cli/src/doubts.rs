@@ -1,7 +1,7 @@
 //! Warns about arguments that are valid, but probably not what the user meant.
 //!
-//! Scripts may rely on such an argument, so the command runs as written. The functions that return a `Result` are value
-//! parsers for clap.
+//! Each has a legitimate meaning, such as a family with a dot in its name, so the command runs as written. The functions
+//! that return a `Result` are value parsers for clap.
 
 use std::{convert::Infallible, fmt::Display};
 

@@ -23,15 +23,12 @@ use anyhow::Context;
 use clap::Args;
 use galoo_client::Client;
 use galoo_import::{
-    counted,
     dead_letter::{DeadLetters, default_path},
     detect::MappingOptions,
     format::{DecimalMark, Delimiter, Format, FormatOptions, TextEncoding},
-    input::{Input, InputError, Opener},
-    mapper::{Batch, Mapper, Rules},
+    input::{Input, InputError},
+    mapper::{Batch, Mapper},
     plan::PlanOptions,
-    read_back::LineSet,
-    revision::Revision,
     time_format::TimeFormat,
     time_zone::Zone,
     timestamp::TimeUnitOption,
@@ -42,9 +39,9 @@ use tokio::sync::mpsc;
 pub(super) use self::command::run;
 use self::{
     aliases::AliasQueue,
-    history::{History, RECORDED_TOGETHER_MAX},
+    history::{History, RECORDED_TOGETHER_MAX, Start},
     report::{Imported, Report},
-    sender::{Sender, is_any_stored},
+    sender::Sender,
 };
 use super::{
     Connection, Failure,
@@ -173,33 +170,6 @@ fn refused(error: impl std::fmt::Display) -> Failure {
     Failure::Refused(error.to_string())
 }
 
-/// Describes an input that an earlier release cannot have imported with the present options.
-fn other_options(name: &str) -> Failure {
-    Failure::Refused(format!(
-        "an earlier version of Galoo imported {name} with other field options, so this import stored \
-         nothing.\n{HOW_TO_STORE}"
-    ))
-}
-
-/// Maps the first batch of `input`.
-fn first_batch(input: &Input, rules: Rules) -> Result<Option<Batch>, Failure> {
-    let mut mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
-    Ok(input.first.as_ref().and_then(|run| mapper.map_run(run).into_iter().next()))
-}
-
-/// Describes lines that the shards skipped as duplicates, but that are not stored.
-fn missing_failure(missing: &LineSet) -> Failure {
-    Failure::Refused(format!(
-        "skipped {} as duplicates that are not stored: the input was edited since an earlier import, or the \
-         field options differ. To store them, extract them from the uncompressed input with\n  \
-         sed -n '{}' INPUT > missing.ndjson\n\
-         and import that file, without the lines of players who were erased. Then repeat this import, which lists any \
-         further lines.",
-        counted(missing.count(), "line"),
-        missing.sed_script()
-    ))
-}
-
 /// Reads and parses the runs of `input`, until it ends or `take` returns `false`. Blocks.
 fn read_runs(mut input: Input, mut mapper: Mapper, mut take: impl FnMut(Batch) -> bool) -> Imported {
     let mut next = Ok(input.first.take());
@@ -240,7 +210,6 @@ pub(super) struct Progress {
 pub(super) struct Import {
     args: ImportArgs,
     input: Input,
-    opener: Opener,
 }
 
 impl ImportArgs {
@@ -281,8 +250,8 @@ impl ImportArgs {
         &self.game
     }
 
-    /// Prepares to open a file with these options.
-    fn opener(&self, file: &Path) -> Result<Opener, InputError> {
+    /// Opens a file with these options, and detects its format and fields.
+    fn open(&self, file: &Path) -> Result<Input, InputError> {
         let fields = MappingOptions {
             player_field: self.player_field.clone(),
             time_field: self.time_field.clone(),
@@ -301,7 +270,7 @@ impl ImportArgs {
             no_aliases: self.no_aliases,
             ..PlanOptions::default()
         };
-        Ok(Opener::new(file, self.source.as_deref(), FormatOptions { format, encoding, delimiter, decimal }, &plan)?)
+        Input::open(file, self.source.as_deref(), FormatOptions { format, encoding, delimiter, decimal }, &plan)
     }
 
     /// Prepares the dead-letter file, which by default is named after `name`.
@@ -313,15 +282,14 @@ impl ImportArgs {
 impl Import {
     /// Opens the first file of `args`.
     pub(super) fn open(args: ImportArgs) -> Result<Self, Failure> {
-        let opener = args.opener(args.files.first().context("no file to import")?).map_err(refused)?;
-        let input = opener.open(Revision::Current).map_err(refused)?;
-        Ok(Self { args, input, opener })
+        let input = args.open(args.files.first().context("no file to import")?).map_err(refused)?;
+        Ok(Self { args, input })
     }
 
     /// Sends all events to an existing game, and calls `on_progress` with the progress after each run.
     pub(super) async fn send(self, client: &Client, on_progress: impl FnMut(Progress)) -> Result<Imported, Failure> {
         let mut dead_letters = self.args.dead_letters(&self.input.name)?;
-        let imported = send(self.input, self.opener, client, self.args.game(), &mut dead_letters, on_progress).await?;
+        let imported = send(self.input, client, self.args.game(), &mut dead_letters, on_progress).await?;
         dead_letters.finish().context(CANNOT_REJECT)?;
         Ok(imported)
     }
@@ -330,32 +298,18 @@ impl Import {
 /// Sends the events of `input` to an existing game, and calls `on_progress` with the progress after each run.
 async fn send(
     input: Input,
-    opener: Opener,
     client: &Client,
     game: &str,
     dead_letters: &mut DeadLetters,
     mut on_progress: impl FnMut(Progress),
 ) -> Result<Imported, Failure> {
-    // Continue an earlier import under its own rules, so that its lines map to the same events again.
-    let (history, input) = History::open(client, game, input, opener).await?;
-    let rules = history.rules;
-    let is_unconfirmed = rules == Rules::Basic && !input.plan.suits_basic_rules();
-    let unconfirmed = if is_unconfirmed { first_batch(&input, rules)? } else { None };
-
-    // Release 0.1.0 cannot have read the input with these options, and it recorded no fields. Unless the fields turn
-    // out to be the same, the lines that it stored would be taken for repairs.
-    if let Some(batch) = unconfirmed
-        && !is_any_stored(client, game, batch.events).await?
-    {
-        return Err(other_options(&input.name));
-    }
-
-    let mapper = Mapper::new(&input.plan, rules).map_err(refused)?;
-    let source = history.source.clone();
+    let start = Start::of(&input)?;
+    let history = History::open(client, game, start).await?;
+    let mapper = Mapper::new(&input.plan).map_err(refused)?;
+    let source = history.source().to_owned();
     let reuses_name = history.reuses_name;
-    let keeps_mapping = history.keeps_mapping;
     let meter = input.meter.clone();
-    let mut sender = Sender::open(client, game, &source, history.manifest.is_some(), input.plan.is_table).await?;
+    let mut sender = Sender::open(client, game, &source, input.plan.is_table).await?;
 
     // The pipeline has three stages: the reader parses runs on a blocking thread, the recorder stores their manifest
     // records, and this task sends their events. The bounded channels provide backpressure.
@@ -382,9 +336,6 @@ async fn send(
     // before the failure are stored.
     let results = sender.finish().await?;
     recorder.await.context("the task that records runs failed")??;
-    if results.read_back.missing.count() > 0 {
-        return Err(missing_failure(&results.read_back.missing));
-    }
 
     report.stored = results.counts.stored;
     report.duplicates = results.counts.duplicates;
@@ -392,11 +343,8 @@ async fn send(
     let mut imported = reader.await.context("the reader thread failed")?;
     imported.source = source;
     imported.reuses_name = reuses_name;
-    if keeps_mapping {
-        imported.warn_of_earlier_mapping();
-    }
     let refusal = aliases.send(client, game, &aliases::source_of(&imported.source), &mut report.aliases).await?;
     imported.warnings.extend(refusal);
-    imported.finish(report, &results.read_back.unverified);
+    imported.finish(report);
     Ok(imported)
 }

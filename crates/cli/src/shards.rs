@@ -204,9 +204,6 @@ async fn transfer(args: TransferArgs) -> Result<(), Failure> {
             match transferred {
                 // The leader has changed or is gone. The next status shows which.
                 Err(error) if error.is_surely_not_done() => {}
-                // A leader of release 0.1.0 checks its own copy of the placement, which can lag just after a move.
-                Err(galoo_client::Error::Status { code: tonic::Code::FailedPrecondition, .. })
-                    if current.voters.contains(&to) => {}
                 transferred => transferred?,
             }
         }

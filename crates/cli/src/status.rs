@@ -3,7 +3,7 @@
 mod check;
 
 use clap::Args;
-use galoo_proto::{ClusterVersion, admin::PlacementHealth};
+use galoo_proto::admin::PlacementHealth;
 use serde_json::json;
 
 use super::{Connection, Failure, game_name::GameFlag, nodes, output, shards};
@@ -36,8 +36,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<(), Failure> {
     }
     let client = args.connection.connect().await?;
     let (status, retention_paused) = (client.status().await?, crate::backup::restore::retention_paused(&client).await);
-    let [cluster_version, cluster_version_max] =
-        [status.cluster_version, status.cluster_version_max].map(|number| ClusterVersion::from_number(number).number());
+    let (cluster_version, cluster_version_max) = (status.cluster_version, status.cluster_version_max);
     let placement = status.placement.clone().unwrap_or_default();
     if args.connection.json {
         let (nodes, shards) = (status.nodes.iter().map(nodes::node_json), status.shards.iter().map(shards::shard_json));

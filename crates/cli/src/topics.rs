@@ -107,17 +107,6 @@ impl Settings {
     }
 }
 
-/// Fails if the topic lacks one of the settings, because a node of release 0.2.0 ignores those of compaction.
-fn check_applied(topic: &Topic, settings: &TopicSettings) -> Result<(), Failure> {
-    if topic.clone().with(settings) == *topic {
-        return Ok(());
-    }
-    let name = &topic.name;
-    Err(Failure::Refused(format!(
-        "topic {name} has no settings for compaction, because the node is too old; upgrade it"
-    )))
-}
-
 fn object(topic: &Topic) -> Value {
     json!({
         "name": topic.name,
@@ -190,13 +179,11 @@ pub(super) async fn run(command: TopicCommand) -> Result<(), Failure> {
         TopicCommand::Create { name, partitions, settings, connection } => {
             let settings = settings.with(partitions);
             let topic = connection.connect().await?.create_topic(&name, settings).await?;
-            check_applied(&topic, &settings)?;
             report("created", &topic, &connection)
         }
         TopicCommand::Alter { name, partitions, settings, connection } => {
             let settings = settings.with(partitions);
             let topic = connection.connect().await?.alter_topic(&name, settings).await?;
-            check_applied(&topic, &settings)?;
             report("altered", &topic, &connection)
         }
         TopicCommand::List { connection } => {

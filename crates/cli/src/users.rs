@@ -84,17 +84,10 @@ pub(super) async fn run(command: UserCommand) -> Result<(), Failure> {
         }
         UserCommand::List { connection } => {
             let client = connection.connect().await?;
-            let names = client.list_users().await?;
             if connection.json {
-                return output::line(json!(names));
+                return output::line(json!(client.list_users().await?));
             }
-            match client.list_access().await {
-                // The node predates roles.
-                Err(galoo_client::Error::Status { code: tonic::Code::Unimplemented, .. }) => {
-                    output::table(&["user"], names.into_iter().map(|name| vec![name]))
-                }
-                records => output::table(&["user", "roles"], records?.into_iter().filter_map(user_row)),
-            }
+            output::table(&["user", "roles"], client.list_access().await?.into_iter().filter_map(user_row))
         }
         UserCommand::Grant { name, grant } => access::grant(Subject::new(Kind::User, &name), grant).await,
         UserCommand::Revoke { name, grant } => access::revoke(Subject::new(Kind::User, &name), grant).await,

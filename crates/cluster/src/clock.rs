@@ -99,8 +99,6 @@ pub struct ProbeRound {
     pub members: usize,
     /// The responses.
     pub peers: Vec<PeerClock>,
-    /// Whether a node responded that is too old to report its clock.
-    pub has_old_peer: bool,
 }
 
 /// The result of comparing a node's wall clock with the other nodes' clocks.
@@ -270,7 +268,7 @@ impl ClusterClock {
         }
         match differing.iter().map(|peer| peer.wall_at(now)).min() {
             Some(earliest_ms) => (Agreement::Disputed, earliest_ms.min(now.wall_ms)),
-            None if !round.peers.is_empty() || round.has_old_peer => (Agreement::Undecided, now.wall_ms),
+            None if !round.peers.is_empty() => (Agreement::Undecided, now.wall_ms),
             None if self.agreement == Agreement::Disputed => (Agreement::Disputed, self.reference_at(now)),
             None => (self.agreement, now.wall_ms),
         }
@@ -306,7 +304,7 @@ mod tests {
             let LocalTime { wall_ms, monotonic_ms } = at(seconds, *ahead_ms);
             PeerClock { wall_ms, verified: false, record: None, sent_ms: monotonic_ms, received_ms: monotonic_ms }
         };
-        ProbeRound { members, peers: ahead_ms.iter().map(peer).collect(), has_old_peer: false }
+        ProbeRound { members, peers: ahead_ms.iter().map(peer).collect() }
     }
 
     /// Restarts a node that last ran at `START`.

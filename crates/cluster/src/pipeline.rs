@@ -125,9 +125,7 @@ impl Pipeline {
     }
 
     /// Records the ranges of a batch's parts, which must be in token order, and decides how to propose it.
-    ///
-    /// `shards_check_order` states whether the cluster version makes shards enforce `after`.
-    pub fn plan(&mut self, ticket: Ticket, ranges: &[TokenRange], shards_check_order: bool) -> Plan {
+    pub fn plan(&mut self, ticket: Ticket, ranges: &[TokenRange]) -> Plan {
         if let Some(batch) = self.batches.get_mut(&ticket) {
             batch.ranges = ranges.to_vec();
         }
@@ -148,7 +146,7 @@ impl Pipeline {
             };
             match predecessor.id_shared_with(batch) {
                 // A shard cannot tell whether it has the latest version of a batch that may grow.
-                Some(id) if shards_check_order && !id.may_grow => after.push(Some(id.number)),
+                Some(id) if !id.may_grow => after.push(Some(id.number)),
                 _ => return Plan::Deferred,
             }
         }
@@ -207,7 +205,7 @@ mod tests {
 
     fn send(pipeline: &mut Pipeline, id: Option<BatchId>, ranges: &[TokenRange]) -> (Ticket, Plan) {
         let ticket = pipeline.begin("g", id.as_ref());
-        (ticket, pipeline.plan(ticket, ranges, true))
+        (ticket, pipeline.plan(ticket, ranges))
     }
 
     #[test]
@@ -222,24 +220,23 @@ mod tests {
         pipeline.finish(third, Finished::Decided);
         assert_eq!(send(&mut pipeline, Some(id(3)), &[LOW, HIGH]).1, Plan::Now(vec![Some(1), None]));
         let other_game = pipeline.begin("other", Some(&id(4)));
-        assert_eq!(pipeline.plan(other_game, &[LOW], true), Plan::Now(vec![None]));
+        assert_eq!(pipeline.plan(other_game, &[LOW]), Plan::Now(vec![None]));
     }
 
     #[test]
     fn a_batch_that_cannot_name_its_predecessor_waits_for_it() {
         let cases = [
-            (None, None, true),
-            (Some(id(0)), None, true),
-            (Some(id(0)), Some(id(1)), false),
-            (Some(BatchId { may_grow: true, ..id(0) }), Some(id(1)), true),
-            (Some(BatchId { producer_id: "q".to_owned(), ..id(0) }), Some(id(1)), true),
+            (None, None),
+            (Some(id(0)), None),
+            (Some(BatchId { may_grow: true, ..id(0) }), Some(id(1))),
+            (Some(BatchId { producer_id: "q".to_owned(), ..id(0) }), Some(id(1))),
         ];
-        for (earlier, later, shards_check_order) in cases {
+        for (earlier, later) in cases {
             let mut pipeline = Pipeline::default();
             let (first, _) = send(&mut pipeline, earlier, &[LOW]);
             assert_eq!(send(&mut pipeline, None, &[HIGH]).1, Plan::Now(vec![None]));
             let second = pipeline.begin("g", later.as_ref());
-            assert_eq!(pipeline.plan(second, &[LOW], shards_check_order), Plan::Deferred);
+            assert_eq!(pipeline.plan(second, &[LOW]), Plan::Deferred);
             assert_eq!(pipeline.readiness(second), Readiness::Wait);
             pipeline.finish(first, Finished::Decided);
             assert_eq!(pipeline.readiness(second), Readiness::Go);

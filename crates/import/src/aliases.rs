@@ -103,12 +103,7 @@ pub(crate) fn is_placeholder(id: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::{
-        format::FormatOptions,
-        input::Input,
-        mapper::{Mapper, Rules},
-        plan::PlanOptions,
-    };
+    use crate::{format::FormatOptions, input::Input, mapper::Mapper, plan::PlanOptions};
 
     /// Maps lines that consist of `common` and one of `ids` each. Returns the players, and then the pairs as `from>to`.
     fn read(common: &str, ids: &[&str], options: &PlanOptions) -> String {
@@ -120,7 +115,7 @@ mod tests {
             Ok(input) => input,
             Err(error) => return error.to_string(),
         };
-        let batch = Mapper::new(&input.plan, Rules::Extended).unwrap().map_run(&input.first.unwrap()).remove(0);
+        let batch = Mapper::new(&input.plan).unwrap().map_run(&input.first.unwrap()).remove(0);
         let players = batch.events.into_iter().map(|event| event.player_id);
         let pairs = batch.aliases.into_iter().map(|pair| format!("{}>{}", pair.from_id, pair.to_id));
         players.chain(pairs).collect::<Vec<_>>().join(" ")

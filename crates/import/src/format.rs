@@ -23,7 +23,6 @@ use crate::{
     json::Members,
     plan::{Plan, PlanOptions},
     repair,
-    revision::Revision,
     runs::Records,
     source::{Source, SourceError},
 };
@@ -169,7 +168,7 @@ pub(crate) fn open(source: Source, options: FormatOptions, plan: &PlanOptions) -
     let (name, prefix) = (source.name().to_owned(), source.prefix());
     let refuse = |problem: String| SourceError::Format { name: name.clone(), problem };
     if options.format.map_or(prefix.starts_with(b"PAR1"), |format| format == Format::Parquet) {
-        let records = Box::new(parquet::Rows::open(source, plan.revision)?);
+        let records = Box::new(parquet::Rows::open(source)?);
         return Ok(Opened { format: Format::Parquet, is_verbatim: false, records });
     }
     let encoding = options.encoding.map(|given| given.0).or_else(|| utf16(&prefix)).unwrap_or(UTF_8);
@@ -218,12 +217,7 @@ pub(crate) fn open(source: Source, options: FormatOptions, plan: &PlanOptions) -
         }
         Format::Csv => {
             let table = header::Table::detect(&text, is_whole, options, plan).map_err(refuse)?;
-            let stream: Box<dyn Read + Send> = match plan.revision {
-                Revision::Release3 | Revision::Current => {
-                    Box::new(quotes::Requoted::new(stream, table.delimiter, table.header.len()))
-                }
-                Revision::Release2 => stream,
-            };
+            let stream = Box::new(quotes::Requoted::new(stream, table.delimiter, table.header.len()));
             Box::new(csv::Rows::new(name.clone(), stream, table, decoder))
         }
         Format::Ndjson | Format::Parquet => Box::new(Source::from_reader(&name, stream, None, None)?),

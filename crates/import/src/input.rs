@@ -1,11 +1,6 @@
 //! Opens one input: detects its format, reads its first run and makes its plan.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 
@@ -14,14 +9,11 @@ use crate::{
     detect::DetectError,
     fields::FieldPath,
     format::{self, Format, FormatOptions, Opened},
-    identity::base_name,
     json::Members,
     mapping::shown,
     partitions::{self, Partition, Partitioned},
     plan::{Plan, PlanOptions},
     repair,
-    replay::Replay,
-    revision::Revision,
     runs::{Records, Run, RunReader},
     source::{Line, Source, SourceError},
 };
@@ -54,7 +46,7 @@ pub struct Input {
     pub total_bytes: Option<u64>,
     /// The detected or specified format.
     pub format: Format,
-    /// Whether the basic rules can read the input, so that they may have imported it.
+    /// Whether the input is NDJSON in UTF-8, which needs no conversion.
     pub is_verbatim: bool,
     /// How the lines become events.
     pub plan: Plan,
@@ -62,98 +54,6 @@ pub struct Input {
     pub first: Option<Run>,
     /// The runs after the first.
     pub runs: RunReader,
-}
-
-/// Opens one input any number of times, under any revision of the rules.
-///
-/// The bytes read from a pipe are retained until only one [`Input`] remains, so drop the opener before reading on.
-pub struct Opener {
-    path: PathBuf,
-    source_name: Option<String>,
-    format: FormatOptions,
-    options: PlanOptions,
-    /// The name and the content of an input that is not a regular file.
-    pipe: Option<(String, Replay)>,
-}
-
-impl Opener {
-    /// Prepares to read the file at `path`, or standard input if it is `-`. `source_name` is the value of `--source`.
-    ///
-    /// # Errors
-    /// A pipe cannot be opened, or standard input has no `source_name`.
-    pub fn new(
-        path: &Path,
-        source_name: Option<&str>,
-        format: FormatOptions,
-        options: &PlanOptions,
-    ) -> Result<Self, SourceError> {
-        let pipe = if path.as_os_str() == "-" {
-            if source_name.is_none() {
-                return Err(SourceError::StdinNeedsName);
-            }
-            let input: Box<dyn Read + Send> = Box::new(io::stdin());
-            Some(("standard input".to_owned(), Replay::new(input)))
-        } else if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-            let file = File::open(path).map_err(|source| SourceError::Open { path: path.to_owned(), source })?;
-            Some((base_name(path), Replay::new(Box::new(file))))
-        } else {
-            None
-        };
-        let source_name = source_name.map(str::to_owned);
-        Ok(Self { path: path.to_owned(), source_name, format, options: options.clone(), pipe })
-    }
-
-    /// Opens the input from its start. A compressed file is verified each time.
-    ///
-    /// # Errors
-    /// See [`InputError`]. An empty input is accepted if the options specify everything.
-    pub fn open(&self, revision: Revision) -> Result<Input, InputError> {
-        let mut input = self.read_start(revision)?;
-        let (Some(mut absent), Some(name)) = (input.plan.absent_id.take(), &self.options.fields.id_field) else {
-            return Ok(input);
-        };
-
-        // An event need not have an id, so the first one may follow the sample. A pipe may be too long to search.
-        if self.pipe.is_some() && input.first.as_ref().is_some_and(|run| !run.may_grow()) {
-            input.plan.warnings.push(format!("{absent}; events without it are not deduplicated"));
-            return Ok(input);
-        }
-        let path = FieldPath::from_name(name);
-        let mut members = Members::default();
-        while let Some(run) = input.runs.next_run()? {
-            for (_, line) in run.lines() {
-                let Line::Text(text) = line else { continue };
-                let Ok(text) = std::str::from_utf8(text) else { continue };
-                let Ok(repaired) = repair::read(text, &mut members) else { continue };
-                let text = repaired.as_ref().map_or(text, |repaired| repaired.text.as_str());
-                if path.lookup(text, &members).is_some() {
-                    return self.read_start(revision);
-                }
-                if let DetectError::Absent { sampled, .. } = &mut absent {
-                    *sampled += 1;
-                }
-            }
-        }
-        Err(absent.into())
-    }
-
-    fn read_start(&self, revision: Revision) -> Result<Input, InputError> {
-        let source_name = self.source_name.as_deref();
-        let source = match &self.pipe {
-            Some((name, pipe)) => Source::from_reader(name, Box::new(pipe.clone()), None, source_name)?,
-            None => Source::open(&self.path, source_name)?,
-        };
-        let mut options = PlanOptions { revision, ..self.options.clone() };
-        let has_partitions = revision >= Revision::Release3 && self.pipe.is_none();
-        let mut partitions = if has_partitions { partitions::of_path(&self.path) } else { Vec::new() };
-        if let Some(event_type) = &options.event_type {
-            const FIELD: &str = "event_type";
-            partitions.retain(|partition| partition.name() != FIELD);
-            partitions.push(Partition::constant(FIELD, event_type));
-            options.fields.type_field = Some(FIELD.to_owned());
-        }
-        Input::of_source(source, partitions, self.format, options)
-    }
 }
 
 impl Input {
@@ -167,12 +67,39 @@ impl Input {
         format: FormatOptions,
         options: &PlanOptions,
     ) -> Result<Self, InputError> {
-        Opener::new(path, source_name, format, options)?.open(options.revision)
+        let read_start = || Self::of_source(Source::open(path, source_name)?, path, format, options.clone());
+        let mut input = read_start()?;
+        let (Some(mut absent), Some(name)) = (input.plan.absent_id.take(), &options.fields.id_field) else {
+            return Ok(input);
+        };
+
+        // An event need not have an id, so the first one may follow the sample. A pipe cannot be read twice.
+        if input.total_bytes.is_none() && input.first.as_ref().is_some_and(|run| !run.may_grow()) {
+            input.plan.warnings.push(format!("{absent}; events without it are not deduplicated"));
+            return Ok(input);
+        }
+        let path = FieldPath::from_name(name);
+        let mut members = Members::default();
+        while let Some(run) = input.runs.next_run()? {
+            for (_, line) in run.lines() {
+                let Line::Text(text) = line else { continue };
+                let Ok(text) = std::str::from_utf8(text) else { continue };
+                let Ok(repaired) = repair::read(text, &mut members) else { continue };
+                let text = repaired.as_ref().map_or(text, |repaired| repaired.text.as_str());
+                if path.lookup(text, &members).is_some() {
+                    return read_start();
+                }
+                if let DetectError::Absent { sampled, .. } = &mut absent {
+                    *sampled += 1;
+                }
+            }
+        }
+        Err(absent.into())
     }
 
     fn of_source(
         source: Source,
-        partitions: Vec<Partition>,
+        path: &Path,
         format: FormatOptions,
         mut options: PlanOptions,
     ) -> Result<Self, InputError> {
@@ -181,6 +108,15 @@ impl Input {
         let meter = source.meter();
         let own_key = source.source_key();
         let total_bytes = source.total_bytes();
+
+        let is_pipe = total_bytes.is_none();
+        let mut partitions = if is_pipe { Vec::new() } else { partitions::of_path(path) };
+        if let Some(event_type) = &options.event_type {
+            const FIELD: &str = "event_type";
+            partitions.retain(|partition| partition.name() != FIELD);
+            partitions.push(Partition::constant(FIELD, event_type));
+            options.fields.type_field = Some(FIELD.to_owned());
+        }
 
         // Only the first run is sampled to detect the fields.
         let Opened { format, is_verbatim, records } = format::open(source, format, &options)?;
@@ -235,5 +171,5 @@ mod tests;
 mod doubt_tests;
 
 #[cfg(test)]
-#[path = "input_revision_tests.rs"]
-mod revision_tests;
+#[path = "input_export_tests.rs"]
+mod export_tests;

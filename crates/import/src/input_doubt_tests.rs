@@ -1,7 +1,7 @@
 //! Tests inputs whose values have a plausible but wrong reading.
 
 use super::*;
-use crate::mapper::{Mapper, Rules};
+use crate::mapper::Mapper;
 
 /// Returns each event as `player time-in-ms`, followed by the warnings and notes, or else the error.
 fn read(content: &str, time_format: &str) -> String {
@@ -12,7 +12,7 @@ fn read(content: &str, time_format: &str) -> String {
         Ok(input) => input,
         Err(error) => return error.to_string(),
     };
-    let mut mapper = Mapper::new(&input.plan, Rules::Extended).unwrap();
+    let mut mapper = Mapper::new(&input.plan).unwrap();
     let events = mapper.map_run(input.first.as_ref().unwrap()).into_iter().flat_map(|batch| batch.events);
     let mut lines: Vec<_> = events.map(|event| format!("{} {}", event.player_id, event.event_time_ms)).collect();
     lines.extend(input.plan.warnings.iter().cloned().chain(mapper.tally.notes()));

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    mapper::{Batch, Mapper, Rules},
+    mapper::{Batch, Mapper},
     paths,
     time_format::TimeFormat,
 };
@@ -24,11 +24,11 @@ struct Outcome {
     batches: Vec<Batch>,
 }
 
-fn read_as(content: &[u8], format: FormatOptions, options: &PlanOptions, rules: Rules) -> Result<Outcome, InputError> {
+fn read_as(content: &[u8], format: FormatOptions, options: &PlanOptions) -> Result<Outcome, InputError> {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, content).unwrap();
     let mut input = Input::open(file.path(), None, format, options)?;
-    let (mut mapper, mut batches, mut run) = (Mapper::new(&input.plan, rules).unwrap(), Vec::new(), input.first.take());
+    let (mut mapper, mut batches, mut run) = (Mapper::new(&input.plan).unwrap(), Vec::new(), input.first.take());
     while let Some(lines) = run {
         batches.extend(mapper.map_run(&lines));
         run = input.runs.next_run()?;
@@ -50,14 +50,12 @@ fn read_as(content: &[u8], format: FormatOptions, options: &PlanOptions, rules: 
 
 fn read(content: impl AsRef<[u8]>) -> Outcome {
     let content = content.as_ref();
-    read_as(content, FormatOptions::default(), &PlanOptions::default(), Rules::Extended)
+    read_as(content, FormatOptions::default(), &PlanOptions::default())
         .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(content)))
 }
 
 fn error(content: impl AsRef<[u8]>) -> String {
-    read_as(content.as_ref(), FormatOptions::default(), &PlanOptions::default(), Rules::Extended)
-        .unwrap_err()
-        .to_string()
+    read_as(content.as_ref(), FormatOptions::default(), &PlanOptions::default()).unwrap_err().to_string()
 }
 
 #[track_caller]
@@ -220,23 +218,6 @@ fn envelope_keys_never_make_a_batch_too_large() {
 }
 
 #[test]
-fn an_input_of_the_basic_rules_keeps_its_events() {
-    let line = |n: &str| {
-        format!(r#"{{"ts":1740823200000,"userid":"p","name":"buy","type":"custom","custom_params":{{"n":{n}}}}}"#)
-    };
-    let content = [line("1"), line("NaN"), line("3")].join("\n");
-    let again = |rules| read_as(content.as_bytes(), FormatOptions::default(), &PlanOptions::default(), rules).unwrap();
-    let basic = |n: &str| format!(r#"buy 0 custom {{"userid":"p","custom_params":{{"n":{n}}}}}"#);
-    assert_eq!(again(Rules::BasicRecorded).events, ["1", "null", "3"].map(basic));
-    let unrecorded = again(Rules::Basic);
-    assert_eq!(unrecorded.events, ["1", "3"].map(basic));
-    assert_eq!(
-        (unrecorded.batches[0].repairs.len(), unrecorded.batches[0].content.offsets().collect()),
-        (1, vec![0, 2])
-    );
-}
-
-#[test]
 fn times_are_read_in_their_usual_spellings() {
     for text in [
         "2025-03-01 10:00",
@@ -318,6 +299,6 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
     #[test]
     fn any_text_gives_events_or_an_error(start in r#"|user,ts,type,n\n|\[\{|\{"events":\["#, text in r#"([\[\]{}",;:\n\r\\ é.eE-]|1740823200|NaN|a){0,40}"#) {
-        let _ = read_as((start + &text).as_bytes(), FormatOptions::default(), &PlanOptions::default(), Rules::Extended);
+        let _ = read_as((start + &text).as_bytes(), FormatOptions::default(), &PlanOptions::default());
     }
 }

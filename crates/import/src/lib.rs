@@ -7,13 +7,12 @@
 //!            verify      identity              plan <- vendor
 //! ```
 //!
-//! [`input`] assembles these stages for one file. [`detect`] and [`mapping`] are the *basic rules*, those of release
-//! 0.1.0. [`plan`] and [`mapper`] extend them. The results of the basic rules must never change, because an input that
-//! was first imported under them is recognized by the events that they produce. The same holds
-//! for each released [`revision`] of the extended rules.
+//! [`input`] assembles these stages for one file. [`detect`] has the *basic rules* that find the fields,
+//! which [`plan`] extends.
 //!
-//! [`manifest`] and [`read_back`] determine which lines an earlier import has stored. [`message`] applies the field
-//! mapping to the records of a topic. [`state`] reads player state instead of events.
+//! [`manifest`] determines which lines an earlier import has stored, by hashes of their events. So a change to the
+//! events that a line yields makes the importer refuse the files that were imported before. [`message`] applies the
+//! field mapping to the records of a topic. [`state`] reads player state instead of events.
 //!
 //! Invariants:
 //!
@@ -42,10 +41,7 @@ pub mod names;
 mod partitions;
 pub mod paths;
 pub mod plan;
-pub mod read_back;
 mod repair;
-mod replay;
-pub mod revision;
 pub mod runs;
 mod sample;
 mod scanner;

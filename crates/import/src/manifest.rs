@@ -19,10 +19,10 @@
 //!
 //! ```text
 //! file:/imports/{hash of the source's group}:1:{source}.{hash of the first event}     marks a source as recorded
-//! file:/imports/{hash of the source's group}:2:{source}                               marks the extended rules
-//! file:/imports/{hash of the source's group}:3:{source}                               marks their revision of 0.3.0
+//! file:/imports/{hash of the source's group}:2:{source}                               marks the rules of 0.2.0
+//! file:/imports/{hash of the source's group}:3:{source}                               marks the rules of 0.3.0
 //! file:/imports/{hash of the source's group}:4:{source}                               marks it as undone
-//! file:/imports/{hash of the source's group}:5:{source}                               marks the revision of 0.4.0
+//! file:/imports/{hash of the source's group}:5:{source}                               marks the rules of 0.4.0
 //! file:/manifest/{source}/{run / 64}:1:{record};{record}...
 //! source:/repairs/{source}/{run / 4096}                                               the producer of repairs
 //! source:/again/{number of undos}/{source key}                                        the producer after an undo
@@ -41,7 +41,7 @@ use galoo_proto::{
 };
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
-use crate::{revision::Revision, runs::RUN_LINES_MAX};
+use crate::runs::RUN_LINES_MAX;
 
 /// The number of runs whose records are listed together.
 const PAGE_RUNS: u64 = 64;
@@ -268,24 +268,15 @@ impl Manifest {
         markers.iter().any(|marker| marker.starts_with(&prefix))
     }
 
-    /// Returns the id that marks the source as imported under the extended rules of [`crate::mapper`]. It must be
-    /// registered before the source itself, because a source without it was imported under the basic rules.
-    pub fn rules_marker(&self) -> String {
-        format!("{}:2:{}", self.marker_group, self.source)
+    /// Returns the ids that mark the source as imported under today's rules. They must be registered before the source
+    /// itself. Release 0.4.0 needs all of them to continue it under the same rules.
+    pub fn rules_markers(&self) -> [String; 3] {
+        [2, 3, 5].map(|number| format!("{}:{number}:{}", self.marker_group, self.source))
     }
 
-    /// Returns the ids that mark the source as imported under a revision of the extended rules. They must be registered
-    /// before the source itself. Each release ignores those of later ones.
-    pub fn revision_markers(&self, revision: Revision) -> Vec<String> {
-        let numbers = [(Revision::Release3, 3), (Revision::Current, 5)].into_iter();
-        let numbers = numbers.filter(|(marked, _)| *marked <= revision);
-        numbers.map(|(_, number)| format!("{}:{number}:{}", self.marker_group, self.source)).collect()
-    }
-
-    /// Returns the revision under which the source was first imported, according to `markers`.
-    pub fn revision(&self, markers: &[String]) -> Revision {
-        let is_marked = |revision: &Revision| self.revision_markers(*revision).iter().all(|id| markers.contains(id));
-        [Revision::Current, Revision::Release3].into_iter().find(is_marked).unwrap_or(Revision::Release2)
+    /// Returns whether `markers` show that the source was first imported under today's rules.
+    pub fn has_current_rules(&self, markers: &[String]) -> bool {
+        self.rules_markers().iter().all(|id| markers.contains(id))
     }
 
     /// Returns whether the source's first event is in the run `first`. Only then can that run continue the source.

@@ -1,10 +1,8 @@
 //! Converts runs of lines into events according to a [`Plan`], and counts the values that it had to change.
 //!
-//! These are the *extended rules*. Beyond [`crate::mapping`], they repair near-JSON, fall back to other fields, read
-//! more spellings of times, reject times in the wrong unit, and copy the keys of envelopes.
-//!
-//! An input that was first imported under the basic rules must keep its events, or a repeated import could not
-//! recognize them. Its mapper applies the extended rules only to the lines that the basic rules reject.
+//! The player, time and type fields are extracted. Everything else, including the id field, becomes the event's
+//! properties verbatim. The mapper also repairs near-JSON, falls back to other fields, rejects times in the wrong unit,
+//! and copies the keys of envelopes.
 
 use std::borrow::Cow;
 
@@ -17,13 +15,10 @@ use crate::{
     fields::{FieldNameError, FieldPath, Found, Role},
     json::{JsonError, Kind, Members, Value},
     manifest::RunContent,
-    mapping::{
-        self, BadLine, EVENT_BYTES_MAX, EventTimes, MappedEvent, Mapping, PROPERTIES_MAX, shown, text_of, time_text,
-    },
+    mapping::{self, BadLine, EVENT_BYTES_MAX, EventTimes, MappedEvent, PROPERTIES_MAX, shown, text_of, time_text},
     names,
     plan::{Plan, TimeRule},
     repair,
-    revision::Revision,
     runs::{RUN_BYTES_MAX, Run},
     source::{LINE_BYTES_MAX, Line},
     time_format::{TimeFormat, is_finer_than_ms},
@@ -36,18 +31,6 @@ const EXACT_DIGITS_MAX: usize = 15;
 
 /// Maximum size of the properties with their envelope keys, as a multiple of the line.
 pub(crate) const GROWTH_MAX: usize = 3;
-
-/// The rules under which an input is mapped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rules {
-    /// For an input that is new, or was first imported under these rules.
-    Extended,
-    /// For an input that was first imported under the basic rules, with a [manifest](crate::manifest).
-    BasicRecorded,
-    /// For an input that was first imported by release 0.1.0. Its batches must not change, so the lines that only the
-    /// extended rules accept become repairs.
-    Basic,
-}
 
 /// A run of lines, parsed into events and invalid lines.
 #[derive(Debug)]
@@ -128,8 +111,6 @@ pub struct Mapper {
     pub plan: Plan,
     /// The counters of all lines so far.
     pub tally: Tally,
-    rules: Rules,
-    basic: Option<Mapping>,
     event_id: Option<FieldPath>,
     members: Members,
     pairs: Pairs,
@@ -141,16 +122,12 @@ impl Mapper {
     ///
     /// # Errors
     /// A field's name is empty or too long.
-    pub fn new(plan: &Plan, rules: Rules) -> Result<Self, FieldNameError> {
-        let plan = if rules == Rules::Extended { plan.clone() } else { plan.continuing() };
+    pub fn new(plan: &Plan) -> Result<Self, FieldNameError> {
         let fields = &plan.detection.fields;
-        let basic = (rules != Rules::Extended).then(|| Mapping::new(fields.clone())).transpose()?;
         let event_id = fields.event_id.as_ref().map(|name| FieldPath::new(Role::EventId, name)).transpose()?;
         Ok(Self {
-            plan,
+            plan: plan.clone(),
             tally: Tally::default(),
-            rules,
-            basic,
             event_id,
             members: Members::default(),
             pairs: Pairs::default(),
@@ -183,16 +160,11 @@ impl Mapper {
         for (number, line) in run.lines() {
             let events_before = batch.events.len();
 
-            // The basic rules take precedence, so that a continued import maps each line as before. Under
-            // `Rules::Basic`, an event that only the extended rules can read is sent separately as a repair.
-            let basic = self.basic.as_mut().and_then(|basic| basic.map_line(line)?.ok());
-            let is_repair = self.rules == Rules::Basic && basic.is_none();
-            let (mapped, text) = match (basic, line) {
-                (Some(event), _) => (Ok(Some(event)), &[][..]),
-                (None, Line::Blank { .. }) => (Ok(None), &[][..]),
-                (None, Line::Text(text)) => (self.map(text), text),
-                (None, Line::TooLong { head, bytes }) => (Err(BadLine::LineBytes { bytes, max: LINE_BYTES_MAX }), head),
-                (None, Line::Invalid { text, reason }) => (Err(BadLine::Other(reason.to_owned())), text),
+            let (mapped, text) = match line {
+                Line::Blank { .. } => (Ok(None), &[][..]),
+                Line::Text(text) => (self.map(text), text),
+                Line::TooLong { head, bytes } => (Err(BadLine::LineBytes { bytes, max: LINE_BYTES_MAX }), head),
+                Line::Invalid { text, reason } => (Err(BadLine::Other(reason.to_owned())), text),
             };
 
             match mapped {
@@ -200,21 +172,23 @@ impl Mapper {
                 Ok(Some(MappedEvent { player_id, event_time_ms, event_type, properties, event_id })) => {
                     let time = EventTimes { min_ms: event_time_ms, max_ms: event_time_ms };
                     self.tally.times = Some(self.tally.times.map_or(time, |times| times.merge(time)));
-                    let events = if is_repair { &mut batch.repairs } else { &mut batch.events };
-                    events.push(Event { player_id, event_time_ms, event_type, properties, event_id });
+                    batch.events.push(Event { player_id, event_time_ms, event_type, properties, event_id });
                 }
                 Err(reason) => batch.bad.push((number, reason.to_string(), text.to_vec())),
             }
 
-            // Record every line, with `None` if it added no event to the main batch.
+            // Record every line, with `None` if it has no event.
             batch.content.push(batch.events.get(events_before));
         }
         batch.aliases = std::mem::take(&mut self.pairs.found);
         batch
     }
 
-    /// Maps a line. Returns `None` for a line that is neither an event nor an error.
-    fn map(&mut self, line: &[u8]) -> Result<Option<MappedEvent>, BadLine> {
+    /// Maps a line, given without its terminator. Returns `None` for one that is neither an event nor an error.
+    ///
+    /// # Errors
+    /// The first problem found. See [`BadLine`].
+    pub fn map(&mut self, line: &[u8]) -> Result<Option<MappedEvent>, BadLine> {
         let line = std::str::from_utf8(line).map_err(|error| {
             let invalid = BadLine::NotUtf8 { at: error.valid_up_to() };
             BadLine::Other(format!("{invalid}; specify --encoding if the file has another encoding"))
@@ -326,7 +300,7 @@ fn pick<'a>(plan: &'a Plan, role: Role, line: &'a str, members: &Members) -> Res
     let chain = &plan.chains[role as usize];
     let at = |index: usize| Some((index, chain.paths[index].lookup(line, members)?));
     let values = || (0..chain.paths.len()).filter_map(at).filter(|(_, found)| !found.is_empty());
-    let skips_placeholders = plan.revision == Revision::Current && chain.paths.len() > 1;
+    let skips_placeholders = chain.paths.len() > 1;
     let (index, found) = values()
         .find(|(_, found)| !(skips_placeholders && stands_for_none(role, found.value())))
         .or_else(|| values().next())
@@ -389,7 +363,7 @@ fn time_of(
         text = Cow::Owned(format!("{text} {}", clock.value().string().unwrap_or_default()));
     }
     // A fallback field, such as the time of arrival, has a unit of its own.
-    let magnitude = (*checks_unit || time.is_fallback).then(|| TimeRule::magnitude_in(plan.revision, &text)).flatten();
+    let magnitude = (*checks_unit || time.is_fallback).then(|| TimeRule::any_magnitude(&text)).flatten();
     match magnitude {
         Some(own) if time.is_fallback => unit = own,
         Some(other) if other != unit => {
@@ -414,3 +388,7 @@ fn time_of(
     }
     Ok((milliseconds, *format != TimeFormat::Excel && is_finer_than_ms(&text, unit)))
 }
+
+#[cfg(test)]
+#[path = "mapper_tests.rs"]
+mod tests;

@@ -1,13 +1,8 @@
-//! Converts a line into an event under the basic rules, or reports why the line is invalid.
+//! The parts of an event that a line yields, and the reasons why a line is invalid.
 //!
-//! The player, time and type fields are extracted. Everything else, including the id field, becomes the event's
-//! properties verbatim: members keep their order, numbers their digits and nested objects their text. Only whitespace
-//! around top-level members is removed. All of the store's limits on an event are checked here, so that a bad line is
-//! rejected on its own instead of failing its batch.
-//!
-//! Mapping is a pure function of the line and the [`Fields`]. A [`Mapping`] also holds a reusable buffer and the range
-//! of event times seen, so each thread needs its own clone. The ranges can be merged in any order. A 150-byte line
-//! takes well under a microsecond on one core.
+//! Properties are verbatim: members keep their order, numbers their digits and nested objects their text. Only
+//! whitespace around top-level members is removed. The store's limits on an event are checked while a line is mapped,
+//! so that a bad line is rejected on its own instead of failing its batch.
 
 use std::borrow::Cow;
 
@@ -19,10 +14,9 @@ pub use galoo_proto::limits::{
 };
 
 use crate::{
-    fields::{FieldNameError, FieldPath, FieldValue, Fields, Role},
+    fields::{FieldPath, Role},
     json::{JsonError, Kind, Members, Value},
-    source::{LINE_BYTES_MAX, Line},
-    timestamp::{EVENT_TIME_MS, TimeUnit},
+    timestamp::TimeUnit,
 };
 
 /// Maximum number of characters of a value shown in an error message.
@@ -33,7 +27,7 @@ const SHOWN_CHARS_MAX: usize = 80;
 pub struct MappedEvent {
     /// The player id, 1 to [`PLAYER_ID_BYTES_MAX`] bytes.
     pub player_id: String,
-    /// Milliseconds since the Unix epoch, within [`EVENT_TIME_MS`].
+    /// Milliseconds since the Unix epoch, within [`EVENT_TIME_MS`](crate::timestamp::EVENT_TIME_MS).
     pub event_time_ms: i64,
     /// The event type, 1 to [`EVENT_TYPE_BYTES_MAX`] bytes.
     pub event_type: String,
@@ -164,125 +158,6 @@ impl EventTimes {
     }
 }
 
-/// Converts lines into events.
-#[derive(Debug, Clone)]
-pub struct Mapping {
-    fields: Fields,
-    player: FieldPath,
-    time: FieldPath,
-    event_type: FieldPath,
-    event_id: Option<FieldPath>,
-    times: Option<EventTimes>,
-    members: Members,
-}
-
-impl Mapping {
-    /// Creates a mapping that uses `fields`.
-    ///
-    /// # Errors
-    /// A field's name is empty or too long.
-    pub fn new(fields: Fields) -> Result<Mapping, FieldNameError> {
-        Ok(Mapping {
-            player: FieldPath::new(Role::Player, &fields.player)?,
-            time: FieldPath::new(Role::Time, &fields.time)?,
-            event_type: FieldPath::new(Role::Type, &fields.event_type)?,
-            event_id: fields.event_id.as_ref().map(|name| FieldPath::new(Role::EventId, name)).transpose()?,
-            fields,
-            times: None,
-            members: Members::default(),
-        })
-    }
-
-    /// Returns the fields that this mapping uses.
-    pub fn fields(&self) -> &Fields {
-        &self.fields
-    }
-
-    /// Returns the time range of the events mapped so far, or `None` before the first event.
-    pub fn times(&self) -> Option<EventTimes> {
-        self.times
-    }
-
-    /// Maps a line of a run. Returns `None` for a blank line, which is neither an event nor an error.
-    pub fn map_line(&mut self, line: Line<'_>) -> Option<Result<MappedEvent, BadLine>> {
-        match line {
-            Line::Text(text) => Some(self.map(text)),
-            Line::Blank { .. } => None,
-            Line::TooLong { bytes, .. } => Some(Err(BadLine::LineBytes { bytes, max: LINE_BYTES_MAX })),
-            Line::Invalid { reason, .. } => Some(Err(BadLine::Other(reason.to_owned()))),
-        }
-    }
-
-    /// Maps a line, given without its line terminator.
-    ///
-    /// # Errors
-    /// The first problem found. See [`BadLine`].
-    pub fn map(&mut self, line: &[u8]) -> Result<MappedEvent, BadLine> {
-        if line.len() > LINE_BYTES_MAX {
-            return Err(BadLine::LineBytes { bytes: line.len() as u64, max: LINE_BYTES_MAX });
-        }
-        let line = std::str::from_utf8(line).map_err(|error| BadLine::NotUtf8 { at: error.valid_up_to() })?;
-        self.members.read(line).map_err(|flaw| match flaw {
-            JsonError::Members { .. } => BadLine::Properties { max: PROPERTIES_MAX },
-            other => BadLine::Json(other),
-        })?;
-        let player = find(Role::Player, &self.player, line, &self.members)?;
-        let time = find(Role::Time, &self.time, line, &self.members)?;
-        let event_type = find(Role::Type, &self.event_type, line, &self.members)?;
-
-        let player_id = text_of(Role::Player, &self.player, player.value)?;
-        let event_time_ms = self.time_of(time.value)?;
-        let type_text = text_of(Role::Type, &self.event_type, event_type.value)?;
-        let id = self.event_id.as_ref().and_then(|path| Some((path, path.find(line, &self.members)?.value)));
-        let id = id.filter(|(_, value)| value.kind != Kind::Null);
-        let event_id = id.map(|(path, value)| text_of(Role::EventId, path, value)).transpose()?;
-
-        let taken = [player.member, time.member, event_type.member];
-        let properties = properties(line, &self.members, taken)?;
-        let bytes = player_id.len() + type_text.len() + properties.len();
-        if bytes > EVENT_BYTES_MAX {
-            return Err(BadLine::EventBytes { bytes, max: EVENT_BYTES_MAX });
-        }
-        let time = EventTimes { min_ms: event_time_ms, max_ms: event_time_ms };
-        self.times = Some(self.times.map_or(time, |times| times.merge(time)));
-        Ok(MappedEvent {
-            player_id: player_id.into_owned(),
-            event_time_ms,
-            event_type: type_text.into_owned(),
-            properties,
-            event_id: event_id.unwrap_or_default().into_owned(),
-        })
-    }
-
-    /// Parses the time field into milliseconds since the Unix epoch.
-    fn time_of(&self, value: Value<'_>) -> Result<i64, BadLine> {
-        let unit = self.fields.time_unit;
-        let field = || self.time.name().to_owned();
-        let wrong_kind = |expected| BadLine::WrongKind {
-            role: Role::Time,
-            field: field(),
-            kind: value.kind,
-            shown: shown(value.text),
-            expected,
-        };
-        let text = match (time_text(value), unit) {
-            (None, TimeUnit::Rfc3339) => return Err(wrong_kind("an RFC 3339 string")),
-            (None, _) => return Err(wrong_kind("a number")),
-            (Some(_), TimeUnit::Rfc3339) if matches!(value.kind, Kind::Integer | Kind::Decimal) => {
-                return Err(wrong_kind("an RFC 3339 string"));
-            }
-            (Some(text), _) => text,
-        };
-        let Some(milliseconds) = unit.milliseconds(&text) else {
-            return Err(BadLine::NoTime { field: field(), shown: shown(value.text), unit });
-        };
-        if !EVENT_TIME_MS.contains(&milliseconds) {
-            return Err(BadLine::TimeRange { field: field(), shown: shown(value.text), unit });
-        }
-        Ok(milliseconds)
-    }
-}
-
 /// Builds the properties object from the members whose indexes are not in `taken`.
 pub(crate) fn properties(line: &str, members: &Members, taken: [Option<usize>; 3]) -> Result<String, BadLine> {
     let mut properties = String::with_capacity(line.len());
@@ -323,11 +198,6 @@ pub(super) fn time_text(value: Value<'_>) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Finds a required field.
-fn find<'a>(role: Role, path: &FieldPath, line: &'a str, members: &Members) -> Result<FieldValue<'a>, BadLine> {
-    path.find(line, members).ok_or_else(|| BadLine::Missing { role, field: path.name().to_owned() })
-}
-
 /// Extracts a player id or event id (a string, or an integer's digits) or an event type (a string).
 pub(crate) fn text_of<'a>(role: Role, path: &FieldPath, value: Value<'a>) -> Result<Cow<'a, str>, BadLine> {
     let (text, max, expected) = match (role, value.kind) {
@@ -355,7 +225,3 @@ pub(super) fn shown(text: &str) -> String {
         None => text.to_owned(),
     }
 }
-
-#[cfg(test)]
-#[path = "mapping_tests.rs"]
-mod tests;

@@ -21,12 +21,11 @@ use crate::{
     mapper::{GROWTH_MAX, id_of},
     mapping::{self, BadLine, EVENT_BYTES_MAX, PROPERTIES_MAX, shown, text_of, time_text},
     repair,
-    revision::Revision,
     source::LINE_BYTES_MAX,
     time_format::TimeFormat,
     time_zone::Zone,
     timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption, utc_ticks},
-    vendor::{AWS, VendorOption, names_in, pseudo_player},
+    vendor::{AWS, VendorOption, names_in_topics, pseudo_player},
 };
 
 /// A message of a stream.
@@ -113,8 +112,7 @@ impl MessageMapper {
             VendorOption::None => {}
             VendorOption::Auto => return Err("a product cannot be detected in a stream; name it in `from`".to_owned()),
             VendorOption::Given(vendor) => {
-                // A source records no revision, and a record that it reads again must give the same event.
-                let paths = |names| names_in(Revision::Release3, names).map(FieldPath::from_name).collect();
+                let paths = |names| names_in_topics(names).map(FieldPath::from_name).collect();
                 for (fields, names) in
                     mapper.fields.iter_mut().zip(vendor.fields).filter(|(fields, _)| fields.is_empty())
                 {

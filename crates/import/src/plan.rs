@@ -16,14 +16,13 @@ use crate::{
     fields::{FieldPath, Fields, Found, Role},
     mapping::{shown, time_text},
     names, repair,
-    revision::Revision,
     sample::Sample,
     time_format::TimeFormat,
     time_zone::Zone,
     timestamp::TimeUnit,
     vendor::{
         AWS, MIXPANEL, MIXPANEL_DEVICE_PREFIX, MIXPANEL_LOGIN_FIELDS, PLAYFAB, PLAYFAB_ENTITY_TYPES, VENDORS, Vendor,
-        VendorOption, names_in,
+        VendorOption, names_in_files,
     },
 };
 
@@ -37,7 +36,7 @@ pub struct PlanOptions {
     pub fields: MappingOptions,
     /// `--time-format`.
     pub time_format: TimeFormat,
-    /// `--time-zone`. The revision of 0.2.0 ignores it.
+    /// `--time-zone`.
     pub time_zone: Option<Zone>,
     /// `--from`.
     pub vendor: VendorOption,
@@ -49,8 +48,6 @@ pub struct PlanOptions {
     pub no_aliases: bool,
     /// The fields that come from partition directories. [`crate::input`] sets them.
     pub partition_columns: Vec<String>,
-    /// The rules to apply.
-    pub revision: Revision,
 }
 
 /// The fields for one role. In each line, the first one with a value counts.
@@ -112,7 +109,6 @@ pub struct Plan {
     pub(crate) chains: [Chain; 3],
     pub(crate) time: TimeRule,
     pub(crate) zone: Option<Zone>,
-    pub(crate) revision: Revision,
     pub(crate) envelopes: Vec<FieldPath>,
     /// The fields for the event id if no option names one. In each line, the first one with a value counts.
     pub(crate) export_ids: Vec<ExportId>,
@@ -126,8 +122,6 @@ pub struct Plan {
     pub is_table: bool,
     /// Whether the lines are the elements of a JSON document.
     pub(crate) is_framed: bool,
-    /// The choice of the basic rules, if they succeed.
-    basic: Option<Detection>,
 }
 
 impl Plan {
@@ -163,7 +157,7 @@ impl Plan {
         let aliases = planner.alias_rule(&player).filter(|_| !options.no_aliases);
         let (time, why_time) = planner.choose(Role::Time)?;
         let (rule, why_unit) = times::choose(&mut planner, &time, is_table)?;
-        let zone = options.time_zone.filter(|_| options.revision >= Revision::Release3);
+        let zone = options.time_zone;
         if zone.is_some() && !matches!(rule.unit, TimeUnit::Rfc3339 | TimeUnit::Ticks) {
             let (field, unit) = (time.name(), rule.unit);
             planner.warnings.push(format!("--time-zone has no effect: time field {field} counts {unit} in UTC"));
@@ -173,7 +167,7 @@ impl Plan {
         let export_ids = planner.export_ids();
         let id_field = options.fields.id_field.as_deref();
         let id_path = id_field.and_then(|name| planner.resolve_given(name));
-        let is_checked = options.revision >= Revision::Release3 && id_path.is_none() && sample.len() > 0;
+        let is_checked = id_path.is_none() && sample.len() > 0;
         let absent_id = id_field.filter(|_| is_checked).map(|name| DetectError::Absent {
             role: Role::EventId,
             field: name.to_owned(),
@@ -184,7 +178,7 @@ impl Plan {
         let resolved = |name: &str| {
             sample.resolve(name).filter(|_| !name.ends_with('*')).unwrap_or_else(|| FieldPath::from_name(name))
         };
-        let has_entities = options.revision == Revision::Current && vendor.is_some_and(|vendor| vendor.name == PLAYFAB);
+        let has_entities = vendor.is_some_and(|vendor| vendor.name == PLAYFAB);
         let entity_types = PLAYFAB_ENTITY_TYPES.0.iter().filter(|_| has_entities).map(|name| resolved(name)).collect();
         let fields = Fields {
             player: player.name().to_owned(),
@@ -200,7 +194,6 @@ impl Plan {
             chains: [player, time, event_type],
             time: rule,
             zone,
-            revision: options.revision,
             envelopes: vendor.iter().flat_map(|vendor| vendor.envelopes).map(|name| resolved(name)).collect(),
             export_ids,
             aliases,
@@ -208,7 +201,6 @@ impl Plan {
             absent_id,
             is_table,
             is_framed: lines.first().is_some_and(|line| repair::opens_frame(&String::from_utf8_lossy(line))),
-            basic,
         })
     }
 
@@ -224,33 +216,11 @@ impl Plan {
 
     /// Returns whether an event without a player goes to a pseudo-player instead of being rejected.
     pub(crate) fn has_pseudo_players(&self) -> bool {
-        self.revision >= Revision::Release3 && self.vendor.is_some_and(|vendor| vendor.name == AWS)
+        self.vendor.is_some_and(|vendor| vendor.name == AWS)
     }
 
     fn export_id(&self) -> Option<&str> {
         self.export_ids.iter().find(|id| id.is_sampled).map(|id| id.path.name())
-    }
-
-    /// Returns whether the basic rules detect the fields of the input with the same options.
-    pub fn suits_basic_rules(&self) -> bool {
-        self.basic.is_some()
-    }
-
-    /// Returns the plan for an input that was first imported under the basic rules: their fields, no envelopes and
-    /// no aliases.
-    pub(crate) fn continuing(&self) -> Self {
-        let detection = self.basic.clone().unwrap_or_else(|| self.detection.clone());
-        let Fields { player, time, time_unit, event_type, .. } = &detection.fields;
-        let mut plan = Self { vendor: None, envelopes: Vec::new(), aliases: None, ..self.clone() };
-        if time != plan.chains[1].name() || *time_unit != plan.time.unit {
-            plan.time = TimeRule::of(*time_unit);
-        }
-        for (chain, name) in plan.chains.iter_mut().zip([player, time, event_type]) {
-            if chain.name() != name {
-                *chain = Chain::of(name);
-            }
-        }
-        Self { detection, ..plan }
     }
 }
 
@@ -291,10 +261,6 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn is_since_release_3(&self) -> bool {
-        self.options.revision >= Revision::Release3
-    }
-
     fn is_partition(&self, name: &str) -> bool {
         self.options.partition_columns.iter().any(|column| column == name)
     }
@@ -302,7 +268,7 @@ impl Planner<'_> {
     /// Finds the field that an option names. It may be a key of an envelope, which is a property once it is stored.
     fn resolve_given(&self, name: &str) -> Option<FieldPath> {
         self.sample.resolve(name).or_else(|| {
-            let vendor = self.vendor.filter(|_| self.is_since_release_3())?;
+            let vendor = self.vendor?;
             vendor.envelopes.iter().find_map(|envelope| self.sample.resolve(&format!("{envelope}.{name}")))
         })
     }
@@ -327,10 +293,9 @@ impl Planner<'_> {
         if self.options.fields.player_field.is_some() || own.name() != player.name() {
             return None;
         }
-        let revision = self.options.revision;
         let path = |name: &str| self.sample.resolve(name).unwrap_or_else(|| FieldPath::from_name(name));
-        let resolved = |names| -> Vec<FieldPath> { names_in(revision, names).map(path).collect() };
-        let events = vendor.alias_events().iter().filter(|_| revision == Revision::Current);
+        let resolved = |names| -> Vec<FieldPath> { names_in_files(names).map(path).collect() };
+        let events = vendor.alias_events().iter();
         let events = events.map(|&[event_type, from, to]| AliasEvent { event_type, from: path(from), to: path(to) });
         let fields = resolved(vendor.anonymous_ids);
         let mut rule = AliasRule { fields, events: events.collect(), ..AliasRule::default() };
@@ -343,7 +308,7 @@ impl Planner<'_> {
 
     /// Returns the product's id fields, unless an option names one.
     fn export_ids(&self) -> Vec<ExportId> {
-        let vendor = self.vendor.filter(|_| self.is_since_release_3() && self.options.fields.id_field.is_none());
+        let vendor = self.vendor.filter(|_| self.options.fields.id_field.is_none());
         let Some(vendor) = vendor else { return Vec::new() };
         let id = |name: &str, is_unique: bool| {
             let found = self.sample.resolve(name);
@@ -351,7 +316,7 @@ impl Planner<'_> {
             ExportId { path: found.unwrap_or_else(|| FieldPath::from_name(name)), is_unique, is_sampled }
         };
         let unique = vendor.unique_ids.iter().map(|name| id(name, true));
-        let reusable = names_in(self.options.revision, vendor.reusable_ids).map(|name| id(name, false));
+        let reusable = names_in_files(vendor.reusable_ids).map(|name| id(name, false));
         // PlayFab gives each attempt of a client another id of its own.
         if vendor.name == PLAYFAB { reusable.chain(unique).collect() } else { unique.chain(reusable).collect() }
     }
@@ -381,7 +346,7 @@ impl Planner<'_> {
                 && !self.basic_field(Role::Player).is_some_and(is_own)
         };
         match self.options.vendor {
-            VendorOption::Auto => VENDORS.iter().filter(|vendor| vendor.since() <= self.options.revision).find(matches),
+            VendorOption::Auto => VENDORS.iter().find(matches),
             VendorOption::None => None,
             VendorOption::Given(vendor) => Some(vendor),
         }
@@ -389,15 +354,14 @@ impl Planner<'_> {
 
     /// Returns whether `vendor` allows events without a player, and no sampled field has one.
     fn lacks_players(&self, vendor: &Vendor) -> bool {
-        self.is_since_release_3()
-            && vendor.name == AWS
+        vendor.name == AWS
             && self.candidates(Role::Player).iter().all(|(_, _, lines)| *lines == 0)
             && self.account_id().is_none()
     }
 
     /// Returns a product's fields for `role`, or `None` if none of them occurs.
     fn vendor_chain(&self, vendor: &Vendor, role: Role) -> Option<Chain> {
-        let names = names_in(self.options.revision, vendor.fields[role as usize]);
+        let names = names_in_files(vendor.fields[role as usize]);
         let found: Vec<_> = names.clone().map(|name| self.sample.resolve(name)).collect();
         let main = found.iter().position(Option::is_some)?;
         let paths = found.into_iter().zip(names).map(|(path, name)| path.unwrap_or_else(|| FieldPath::from_name(name)));
@@ -435,7 +399,7 @@ impl Planner<'_> {
                     let names = self.vendor.iter().flat_map(|vendor| vendor.fields[0]);
                     Chain { paths: names.map(|name| FieldPath::from_name(name)).collect(), main: 0 }
                 }
-                None if role == Role::Player && self.is_since_release_3() => self.player_by_name()?,
+                None if role == Role::Player => self.player_by_name()?,
                 None => self.by_name(role)?,
             };
             let lines = self.count_valid(role, &chain);

@@ -2,22 +2,25 @@
 //!
 //! Each list covers the product's JSON form and its flat CSV or Parquet form. Field names are matched without regard to
 //! case and punctuation. Signatures are matched more strictly, so that ordinary files are not taken for exports.
-//! A field with a leading `+` counts only under the current [revision](crate::revision).
+//! A field with a leading `+` counts only in files.
 
 use std::str::FromStr;
 
 use galoo_proto::Token;
 
-use crate::{fields::FieldPath, json::Members, revision::Revision};
+use crate::{fields::FieldPath, json::Members};
 
 type Names = &'static [&'static str];
 
-/// Returns those of `names` that count under a revision.
-pub(crate) fn names_in(revision: Revision, names: Names) -> impl Iterator<Item = &'static str> + Clone {
-    names.iter().filter_map(move |name| match name.strip_prefix('+') {
-        Some(added) => (revision == Revision::Current).then_some(added),
-        None => Some(*name),
-    })
+/// Returns those of `names` that count in a file.
+pub(crate) fn names_in_files(names: Names) -> impl Iterator<Item = &'static str> + Clone {
+    names.iter().map(|name| name.strip_prefix('+').unwrap_or(name))
+}
+
+/// Returns those of `names` that count in the records of a topic. A stored source must give the same event for a record
+/// that it reads again, so these cannot grow.
+pub(crate) fn names_in_topics(names: Names) -> impl Iterator<Item = &'static str> {
+    names.iter().copied().filter(|name| !name.starts_with('+'))
 }
 
 /// The layout of one product's exports.
@@ -58,15 +61,6 @@ pub(crate) const PLAYFAB_ENTITY_TYPES: (Names, Names) =
 pub(crate) const SNOWPLOW_DEVICE: &str = "contexts.client_session.userId";
 
 impl Vendor {
-    /// Returns the first revision that recognizes the product.
-    pub(crate) fn since(&self) -> Revision {
-        match self.name {
-            "galoo" => Revision::Current,
-            "snowplow" => Revision::Release3,
-            _ => Revision::Release2,
-        }
-    }
-
     /// Returns the events that link two ids: the event's type, the field of the alias, and that of its player.
     pub(crate) fn alias_events(&self) -> &'static [[&'static str; 3]] {
         match self.name {

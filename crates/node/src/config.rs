@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use galoo_cluster::clock::ClockLimits;
 pub use galoo_objects::encryption::Keyring;
-use galoo_proto::{ClusterVersion, pipes::TopicSettings};
+use galoo_proto::pipes::TopicSettings;
 use galoo_storage::{compaction::Policy, engine::rocks};
 
 pub use crate::runtime::throttle::BYTES_PER_SECOND_MIN;
@@ -153,11 +153,6 @@ impl Config {
             query_cpu_percent_min: 10,
             write_p99_target: Duration::from_millis(25),
         }
-    }
-
-    /// Returns the cluster version that backups and cold objects need. Only version 3 has encrypted ones.
-    pub fn object_version(&self) -> ClusterVersion {
-        if self.encryption.active().is_some() { ClusterVersion::V3 } else { ClusterVersion::V2 }
     }
 
     /// Returns the options for the storage engine.

@@ -326,7 +326,7 @@ impl LocalNode {
 
     /// Returns the layout of the segments that this node writes now.
     pub(crate) fn segment_layout(&self) -> Layout {
-        Layout { buffer_bytes: self.memory_budget().task_bytes(), ..Layout::of(self.cluster_version()) }
+        Layout { buffer_bytes: self.memory_budget().task_bytes(), ..Layout::default() }
     }
 
     /// Returns the number of log entries applied since the node started.

@@ -83,6 +83,9 @@ impl Node {
         node_handle.register_node(node.clone());
         supervisor.spawn("watch_for_removal", local.clone().watch_for_removal());
 
+        // Nothing that starts after this sees a cluster version below the oldest one.
+        placement.reach_oldest_version().await?;
+
         // Catch up with the meta group, so that all games are available when the node reports ready. Without a quorum
         // the node starts anyway, so that nodes can be started one at a time.
         match tokio::time::timeout(START_WAIT, dispatcher.wait_for_barrier(ShardId(META_GROUP))).await {

@@ -10,7 +10,6 @@ use std::{sync::Arc, time::Duration};
 
 use galoo_node::{Node, NodeError};
 use galoo_proto::{
-    ClusterVersion,
     limits::STALENESS_MS_MAX,
     pipes::{Alert, Pipe, pipe::Definition},
 };
@@ -56,9 +55,6 @@ pub(crate) fn check(node: &Node, alert: &Alert) -> Result<(), NodeError> {
             "max_staleness is {} ms, and the limit is {STALENESS_MS_MAX} ms",
             alert.max_staleness_ms
         ));
-    }
-    if alert.max_staleness_ms > 0 {
-        node.local().require_version(ClusterVersion::V3, "max_staleness of an alert")?;
     }
     match &alert.webhook {
         Some(hook) => webhook::check(node, hook, Sender::ALERT),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_node::{Node, NodeError};
 use galoo_proto::{
-    ClusterVersion,
     pipes::{
         DropPipeRequest, Pipe, PipeKind, PipeStatus, SetPipePausedRequest, Sink, Source, Topic, TopicSettings,
         pipe::Definition, sink::Destination,
@@ -65,7 +64,6 @@ async fn prepare_source(node: &Arc<Node>, source: &mut Source) -> Result<(), Nod
 async fn prepare_sink(node: &Arc<Node>, game: &str, sink: &mut Sink) -> Result<(), NodeError> {
     sink.filter.as_ref().map_or(Ok(()), validate::event_filter)?;
     if let Some(feed) = &sink.changes {
-        node.local().require_version(ClusterVersion::V3, "a sink of state changes")?;
         validate::watched_families(&feed.families)?;
         if sink.filter.is_some() {
             return Err(NodeError::InvalidRequest("a sink of state changes has no filter of events".to_owned()));
@@ -199,7 +197,7 @@ async fn declared(node: &Node, game: &str, kind: PipeKind) -> Result<Vec<Pipe>, 
 
 /// Returns the status of a game's pipes of one kind, sorted by name and without secrets.
 ///
-/// [`PipeKind::Any`] leaves out schedules, which the clients of release 0.2.0 do not expect.
+/// [`PipeKind::Any`] leaves out schedules, which have their own listing.
 pub async fn statuses(node: &Arc<Node>, game: &str, kind: PipeKind) -> Result<Vec<PipeStatus>, NodeError> {
     let mut pipes = declared(node, game, kind).await?;
     pipes.retain(|pipe| kind == PipeKind::Schedule || pipe.schedule().is_none());

@@ -26,7 +26,7 @@ use galoo_node::{
     access::{Action, Permission},
 };
 use galoo_proto::{
-    ClusterVersion, Hlc,
+    Hlc,
     pipes::{Pipe, Schedule, Webhook},
 };
 use tokio::{
@@ -71,7 +71,6 @@ fn now_ms(node: &Node) -> i64 {
 /// Checks a schedule's settings and webhook. The caller checks its statements.
 pub(crate) fn check(node: &Node, schedule: &Schedule) -> Result<(), NodeError> {
     let refuse = |message: String| Err(NodeError::InvalidRequest(message));
-    node.local().require_version(ClusterVersion::V3, "a schedule")?;
     if Timetable::new(schedule).map_err(NodeError::InvalidRequest)?.next_after(now_ms(node)).is_none() {
         return refuse("the cron expression matches no time in the next nine years".to_owned());
     }

@@ -19,10 +19,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use galoo_node::{Node, NodeError};
-use galoo_proto::{
-    ClusterVersion,
-    pipes::{Pipe, SetPipePausedRequest, Webhook, pipe::Definition, sink::Destination as Target},
-};
+use galoo_proto::pipes::{Pipe, SetPipePausedRequest, Webhook, pipe::Definition, sink::Destination as Target};
 use serde_json::Value;
 
 pub use self::allow::{check_allow_entry, shown_url};
@@ -50,9 +47,6 @@ pub(crate) fn check(node: &Node, webhook: &Webhook, sender: Sender<'_>) -> Resul
     SigningKey::parse(&webhook.secret).map_err(NodeError::InvalidRequest)?;
     headers::parse(&webhook.headers).map_err(NodeError::InvalidRequest)?;
     CustomBody::parse(webhook, sender).map_err(NodeError::InvalidRequest)?;
-    if !webhook.headers.is_empty() || !webhook.body.is_empty() {
-        node.local().require_version(ClusterVersion::V3, "a webhook with headers or a body template")?;
-    }
     match webhook.batch_events_max {
         0..=BATCH_EVENTS_MAX => Ok(()),
         events => {

@@ -102,7 +102,7 @@ impl World {
         });
         let has_ended = |probes: &mut Probes| runs && (probes.responses.len() + 1 == members || now >= probes.deadline);
         if let Some(probes) = clock.probes.take_if(has_ended) {
-            let round = ProbeRound { members, peers: probes.responses.into_values().collect(), has_old_peer: false };
+            let round = ProbeRound { members, peers: probes.responses.into_values().collect() };
             clock.cluster.update(local, &round);
             let is_unchecked = clock.cluster.agreement() == Agreement::Unchecked;
             clock.probe_at = now + if is_unchecked { FIRST_PROBE_EVERY_MS } else { PROBE_EVERY_MS };

@@ -93,7 +93,7 @@ impl Attempt {
             Self { ticket, id, deadline, blocks_stream: false, proposed: BTreeMap::new(), waiting: Vec::new() };
         let parts = partition(game, events);
         let ranges: Vec<TokenRange> = parts.iter().map(|part| part.range).collect();
-        match pipeline.plan(ticket, &ranges, true) {
+        match pipeline.plan(ticket, &ranges) {
             Plan::Now(after) => {
                 parts.into_iter().zip(after).for_each(|(part, after)| attempt.propose(world, part, after));
             }

@@ -112,7 +112,6 @@ async fn collect<W: Write>(connection: &Connection, bundle: &mut Bundle<W>) -> R
 
 fn failure_of(status: tonic::Status) -> Failure {
     match status.code() {
-        Code::Unimplemented => Failure::Refused("the node's release has no debug bundles; upgrade it".to_owned()),
         Code::Unauthenticated | Code::PermissionDenied => {
             Failure::Refused(format!("{}; pass --certs-dir with the operator certificate", status.message()))
         }

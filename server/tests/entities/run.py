@@ -75,7 +75,7 @@ def kinds(binary):
 
         wait_until(stored_revenue, "the rebuild of the rollup")
         check_separated(session)
-        cluster.cli("rollup", "verify", "--game", "g", "item_revenue")
+        cluster.cli("rollup", "verify", "--game", "g", "item_amounts")
 
         error = Api(node).send("POST", "players/device/alias", {"to": "guild:1"}).json()["error"]
         expect(error["code"] == "alias_refused" and "entity" in error["message"], f"an alias of a guild: {error}")

@@ -1,4 +1,4 @@
--- The extended game metrics in plain SQL for DuckDB, for the options in run.py. The view `want_NAME` has the rows that
+-- The game metrics in plain SQL for DuckDB, for the options in run.py. The view `want_NAME` has the rows that
 -- Galoo's view NAME must have. The tables are `events` and `fx`, and no two events have the same time.
 
 CREATE VIEW counted AS

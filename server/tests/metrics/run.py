@@ -1,4 +1,4 @@
-"""The extended game metrics on real nodes. Usage: run.py GALOO SCENARIO ..."""
+"""The game metrics on real nodes. Usage: run.py GALOO SCENARIO ..."""
 
 import contextlib
 import datetime

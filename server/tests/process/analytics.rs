@@ -81,12 +81,11 @@ fn game_metrics_are_created_and_dropped_with_one_statement() {
     assert_eq!(cells(&server, "SELECT revenue FROM player_revenue WHERE player_id = 'cox'"), [["76"]]);
 
     refused(&server, "CREATE GAME METRICS WITH (points = 'score')", &["points"]);
-    refused(
-        &server,
-        "CREATE GAME METRICS WITH (purchase = 'other', price = 'price')",
-        &["player_purchases", "different options"],
-    );
-    refused(&server, "DROP ROLLUP player_days", &["depends on \"player_days\"", "drop that view first"]);
+    let other = "CREATE GAME METRICS WITH (purchase = 'other', item = 'event_type', price = 'price')";
+    refused(&server, other, &["player_facts", "different options"]);
+    query(&server, "ALTER GAME METRICS SET (session_gap = '1 minute')");
+    refused(&server, &create, &["omits", "session_gap", "ALTER GAME METRICS"]);
+    refused(&server, "DROP ROLLUP player_facts", &["depends on \"player_facts\"", "drop that view first"]);
     refused(&server, "CREATE VIEW sessions AS SELECT 1 AS one", &["sessions"]);
 
     let big = "SELECT player_id, to_char(first_day, 'YYYY') AS since FROM player_revenue WHERE revenue > 50";

@@ -136,26 +136,26 @@ fn zones_builds_funnels_and_rates_mean_the_same_everywhere() {
     run_script("repair/meanings.py", "import psycopg", &[]);
 }
 
-fn run_extended(scenario: &str) {
+fn run_scenario(scenario: &str) {
     run_script("metrics/run.py", "import duckdb, psycopg", &[scenario]);
 }
 
 #[test]
 #[ignore = "full tier: slow"]
-fn extended_metrics_equal_plain_sql_on_duckdb() {
-    run_extended("oracle");
+fn the_metrics_equal_plain_sql_on_duckdb() {
+    run_scenario("oracle");
 }
 
 #[test]
 #[ignore = "full tier: slow"]
 fn a_dashboard_reads_no_more_with_a_longer_history_or_after_a_restart() {
-    run_extended("cost");
+    run_scenario("cost");
 }
 
 #[test]
 #[ignore = "full tier: a dead node and a restore"]
-fn extended_metrics_survive_an_erasure_a_dead_node_and_a_restore() {
-    run_extended("faults");
+fn the_metrics_survive_an_erasure_a_dead_node_and_a_restore() {
+    run_scenario("faults");
 }
 
 #[test]

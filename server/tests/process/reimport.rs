@@ -4,17 +4,9 @@ use std::{fs, ops::Range, process::Output};
 
 use galoo_client::{Client, Producer};
 use galoo_import::{
-    detect::{MappingOptions, detect},
-    format::FormatOptions,
-    input::Input,
-    manifest::Manifest,
-    mapper::{Mapper, Rules},
-    mapping::Mapping,
-    plan::PlanOptions,
-    revision::Revision,
-    source::Line,
+    detect::MappingOptions, format::FormatOptions, input::Input, manifest::Manifest, mapper::Mapper, plan::PlanOptions,
 };
-use galoo_proto::{admin::UndoImportRequest, value::Event};
+use galoo_proto::admin::UndoImportRequest;
 use serde_json::Value;
 
 use crate::support::{self, Server, done};
@@ -95,23 +87,24 @@ impl Game {
         assert_eq!(support::psql(self.server.pg().port(), "g", sql), Ok(vec![vec![Some(count.to_string()); 2]]));
     }
 
-    /// Imports a short `events.ndjson`, or the named source, like release 0.2.0, which stored no revision marker.
-    fn import_under_earlier_revision(&self, content: &str, source: Option<&str>) {
-        self.import_under(Revision::Release2, content, source);
-    }
-
-    fn import_under(&self, revision: Revision, content: &str, source: Option<&str>) {
+    /// Opens `content` as `events.ndjson`, or as the named source.
+    fn open(&self, content: &str, source: Option<&str>, player_field: &str) -> Input {
         let path = self.dir.path().join("events.ndjson");
         fs::write(&path, content).expect("writes");
-        let options = PlanOptions { revision, ..PlanOptions::default() };
-        let input = Input::open(&path, source, FormatOptions::default(), &options).expect("opens");
-        let mut mapper = Mapper::new(&input.plan, Rules::Extended).expect("valid fields");
+        let fields = MappingOptions { player_field: Some(player_field.to_owned()), ..MappingOptions::default() };
+        let options = PlanOptions { fields, ..PlanOptions::default() };
+        Input::open(&path, source, FormatOptions::default(), &options).expect("opens")
+    }
+
+    /// Imports a short input like release 0.2.0, whose rules chose `player_field`. It lacks the later markers.
+    fn import_under_earlier_rules(&self, content: &str, source: Option<&str>, player_field: &str) {
+        let input = self.open(content, source, player_field);
+        let mut mapper = Mapper::new(&input.plan).expect("valid fields");
         let batch = mapper.map_run(input.first.as_ref().expect("a run")).remove(0);
         let key = input.own_key;
         let manifest = Manifest::of(&key);
         let record = batch.content.plan(&[]).and_then(|plan| plan.record).expect("a record");
-        let mut ids = vec![manifest.rules_marker(), manifest.marker(Some(&batch.content))];
-        ids.extend(manifest.revision_markers(revision));
+        let mut ids = vec![manifest.rules_markers()[0].clone(), manifest.marker(Some(&batch.content))];
         ids.extend(manifest.ids(&[record]));
         let events = batch.events;
         done(async {
@@ -128,30 +121,17 @@ impl Game {
 
     /// Imports `lines` as the source `old` like release 0.1.0, which stored no records.
     fn import_without_records(&self, lines: &[String]) {
-        let options = MappingOptions {
-            player_field: None,
-            time_field: None,
-            time_unit: Default::default(),
-            type_field: None,
-            id_field: None,
-        };
-        let fields = detect(options, lines.iter().take(1).map(String::as_bytes)).expect("detects").fields;
-        let mut mapping = Mapping::new(fields).expect("valid fields");
+        let mut input = self.open(&text(lines), Some("old"), "player_id");
+        let mut mapper = Mapper::new(&input.plan).expect("valid fields");
         done(async {
             let client = Client::connect(&self.server.grpc().to_string()).await?;
-            let mut stream = Producer::register(&client, "g", "source:old").await?.stream(32).await?;
-            for (number, run) in (0..).zip(lines.chunks(1_000)) {
-                let events = run.iter().filter_map(|line| {
-                    let event = mapping.map_line(Line::Text(line.as_bytes()))?.ok()?;
-                    Some(Event {
-                        player_id: event.player_id,
-                        event_time_ms: event.event_time_ms,
-                        event_type: event.event_type,
-                        properties: event.properties,
-                        event_id: event.event_id,
-                    })
-                });
-                stream.send(number, events.collect(), run.len() < 1_000).await?;
+            let mut stream = Producer::register(&client, "g", &input.own_key).await?.stream(32).await?;
+            let mut next = input.first.take();
+            while let Some(run) = next {
+                for batch in mapper.map_run(&run) {
+                    stream.send(batch.number, batch.events, batch.may_grow).await?;
+                }
+                next = input.runs.next_run()?;
             }
             stream.finish().await?;
             Ok(())
@@ -159,50 +139,46 @@ impl Game {
     }
 }
 
-/// Release 0.3.0 took a placeholder for a player.
 #[test]
-fn a_file_that_the_third_release_imported_keeps_its_mapping() {
+fn an_import_of_an_earlier_release_continues_if_its_events_are_the_same() {
     let game = Game::new();
-    let line = |n: usize| format!(r#"{{"user":"null","device_id":"d","ts":{},"event":"kill"}}"#, 1_700_000_000 + n);
-    let lines: Vec<String> = (0..4).map(line).collect();
-    let mut torn = lines[..3].to_vec();
-    torn[1] = "not JSON".to_owned();
-    game.import_under(Revision::Release3, &text(&torn), None);
-    assert_eq!(counts(&game.import(text(&torn), &[])), [0, 2]);
-    assert_eq!(counts(&game.import(text(&lines), &[])), [2, 2]);
-    assert_eq!(counts(&game.import(line(9), &[])), [1, 0]);
-    let sql = "select player_id, count(*) from events group by 1 order by 2";
-    let expected = [["d", "1"], ["null", "4"]].map(|row| row.map(|cell| Some(cell.to_owned())).to_vec());
-    assert_eq!(support::psql(game.server.pg().port(), "g", sql), Ok(expected.to_vec()));
+    game.import_under_earlier_rules(&text(&lines(3, 1..2)), None, "player_id");
+    assert_eq!(counts(&game.import(text(&lines(3, 1..2)), &[])), [0, 2]);
+    assert_eq!(counts(&game.import(text(&lines(5, 0..0)), &[])), [3, 2]);
+    game.assert_events(5);
 }
 
-/// Release 0.2.0 took `name` for the player, and accepted an `--id-field` that no line has.
+/// Release 0.2.0 took `name` for the player.
 #[test]
-fn a_file_that_the_second_release_imported_keeps_its_mapping() {
+fn an_import_that_an_earlier_release_read_differently_is_refused() {
     let game = Game::new();
     let line = |n: usize| format!(r#"{{"steamid":"765","name":"Ann","ts":{},"event":"kill"}}"#, 1_700_000_000 + n);
     let lines: Vec<String> = (0..5).map(line).collect();
     let mut torn = lines[..3].to_vec();
     torn[1] = "not JSON".to_owned();
-    game.import_under_earlier_revision(&text(&torn), None);
-    assert_eq!(counts(&game.import(text(&torn), &[])), [0, 2]);
-    assert_eq!(counts(&game.import(text(&torn), &["--id-field", "absent"])), [0, 2]);
-    let repaired = game.import(text(&lines[..4]), &[]);
-    assert_eq!(counts(&repaired), [2, 2]);
-    assert!(String::from_utf8_lossy(&repaired.stderr).contains("an earlier version"), "{repaired:?}");
+    game.import_under_earlier_rules(&text(&torn), None, "name");
+    game.import_under_earlier_rules(&text(&lines[4..]), Some("piped"), "name");
 
-    game.import_under_earlier_revision(&text(&lines[4..]), Some("piped"));
-    let rejected = game.dir.path().join("rejected").display().to_string();
-    let piped = ["import", "-", "--source", "piped", "--game", "g", "--rejected", &rejected];
-    assert_eq!(counts(&game.galoo(&piped, &text(&lines[4..]))), [0, 1]);
+    let appended = [torn.as_slice(), &lines[3..4]].concat();
+    for (content, options, words) in [
+        (&torn[..], &[][..], "reads them differently"),
+        (&appended, &[], "reads them differently"),
+        (&lines[4..], &["--source", "piped"], "reads them differently"),
+        (&lines[..3], &[], "may be an edited copy"),
+    ] {
+        let output = game.import(text(content), options);
+        for words in [words, "--undo", "--source"] {
+            assert_refused(&output, words);
+        }
+        game.assert_events(3);
+    }
+
+    // Each of the cures works, and so do the options that give the earlier events.
+    assert_eq!(counts(&game.import(text(&appended), &["--player-field", "name"])), [1, 2]);
+    assert_eq!(counts(&game.import(line(9), &["--source", "new"])), [1, 0]);
+    assert_eq!(undone(&game.import(text(&lines[4..]), &["--source", "piped", "--undo"])), 1);
+    assert_eq!(counts(&game.import(text(&lines[4..]), &["--source", "piped"])), [1, 0]);
     game.assert_events(5);
-
-    // Any other input gets the current mapping.
-    assert_refused(&game.import(line(9), &["--id-field", "absent"]), "--id-field absent was not found");
-    assert_eq!(counts(&game.import(line(9), &[])), [1, 0]);
-    let sql = "select player_id, count(*) from events group by 1 order by 2";
-    let expected = [["765", "1"], ["Ann", "5"]].map(|row| row.map(|cell| Some(cell.to_owned())).to_vec());
-    assert_eq!(support::psql(game.server.pg().port(), "g", sql), Ok(expected.to_vec()));
 }
 
 #[test]
@@ -215,31 +191,6 @@ fn overlapping_exports_are_stored_once() {
     assert_eq!(counts(&game.import(text(&[0, 1].map(line)), &[])), [2, 0]);
     assert_eq!(counts(&game.import(text(&[1, 2, 2].map(line)), &[])), [1, 2]);
     game.assert_events(3);
-}
-
-/// Release 0.1.0 took `name` for the player of a Unity export, and rejected NaN.
-#[test]
-fn an_export_that_the_first_release_imported_is_not_stored_again() {
-    let game = Game::new();
-    let line = |n: usize| {
-        let (ts, level) = (1_700_000_000_000 + n, if n % 100 == 50 { "NaN" } else { "3" });
-        format!(r#"{{"ts":{ts},"userid":"u","name":"win","type":"custom","custom_params":{{"level":{level}}}}}"#)
-    };
-    let lines: Vec<String> = (0..1_500).map(line).collect();
-    game.import_without_records(&lines);
-    assert_eq!(counts(&game.import(text(&lines), &["--source", "old"])), [15, 1_485]);
-    assert_eq!(counts(&game.import(text(&lines), &["--source", "old"])), [0, 1_500]);
-    game.assert_events(1_500);
-}
-
-/// Release 0.1.0 needed field options for a GA4 export. Without them, every line would look like a repair.
-#[test]
-fn an_export_that_the_first_release_imported_with_other_fields_is_refused() {
-    let game = Game::new();
-    game.import_without_records(&lines(1, 0..0));
-    let export = r#"{"event_timestamp":1700000000000000,"event_name":"login","user_pseudo_id":"p0","user_id":null}"#;
-    assert_refused(&game.import(format!("{export}\n"), &["--source", "old"]), "other field options");
-    game.assert_events(1);
 }
 
 #[test]
@@ -333,21 +284,17 @@ fn other_edits_and_other_fields_fail_and_store_nothing() {
 }
 
 #[test]
-fn an_import_of_the_first_release_is_checked_against_the_stored_events() {
+fn an_import_of_the_first_release_is_refused_until_it_is_undone() {
     let game = Game::new();
     let source = ["--source", "old"];
-    game.import_without_records(&lines(LINES, BAD));
-    assert_eq!(counts(&game.import(text(&lines(LINES, BAD)), &source)), [0, LINES - 100]);
-    let repaired = lines(LINES, 0..0);
-    assert_refused(&game.import(text(&repaired), &source), "sed -n '19951,20050p'");
-    assert_eq!(counts(&game.import(text(&repaired[BAD]), &[])), [100, 0]);
-    game.assert_events(LINES);
-
-    assert!(game.galoo(&["forget", "p7", "--game", "g"], "").status.success());
-    let output = game.import(text(&repaired), &source);
-    assert_eq!(counts(&output), [0, LINES]);
-    let report: Value = serde_json::from_slice(&output.stdout).expect("a report");
-    assert_eq!(report["unverified"], LINES / 50);
+    game.import_without_records(&lines(1_500, 5..7));
+    for content in [lines(1_500, 5..7), lines(2_500, 0..0)] {
+        assert_refused(&game.import(text(&content), &source), "without recording its lines");
+        game.assert_events(1_498);
+    }
+    assert_eq!(undone(&game.import(text(&lines(1_500, 5..7)), &["--source", "old", "--undo"])), 1_498);
+    assert_eq!(counts(&game.import(text(&lines(2_500, 0..0)), &source)), [2_500, 0]);
+    game.assert_events(2_500);
 }
 
 #[test]
@@ -363,6 +310,35 @@ fn an_undo_covers_acknowledged_grown_and_repaired_batches_across_a_split() {
     game.assert_events(1_000);
     assert_eq!(undone(&game.import(&complete, &["--undo"])), 0);
     game.assert_events(1_000);
+}
+
+/// The rollups have stored the import in their cells, so they must find its events again to subtract them.
+#[test]
+fn an_undo_removes_the_import_from_rollups_and_metrics() {
+    let game = Game::new();
+    let sql = |sql: &str| support::psql(game.server.pg().port(), "g", sql).unwrap_or_else(|error| panic!("{error}"));
+    let day = "time_bucket('1 day', event_time) as day";
+    assert_eq!(counts(&game.import(text(&lines(30, 0..0)), &["--source", "stays"])), [30, 0]);
+    sql(&format!("create rollup totals as select {day}, count(*) as events, sum(n) as total from events group by 1"));
+    sql(&format!("create rollup tops as select {day}, event_type, max(n) as top from events group by 1, 2"));
+    sql(&format!("create rollup by_player as select {day}, player_id, count(*) as events from events group by 1, 2"));
+    sql("create game metrics with (purchase = 'login', price = 'n')");
+    let derived = "select (select count(*) from events), (select sum(total) from totals), (select max(top) from tops), \
+                   (select count(*) from by_player), (select sum(revenue) from daily_revenue), \
+                   (select sum(players) from daily_players)";
+    let before = sql(derived);
+
+    let content = text(&lines(200, 0..0)[100..]);
+    for _ in 0..2 {
+        assert_eq!(counts(&game.import(&content, &[])), [100, 0]);
+        assert!(game.galoo(&["compact", "--game", "g"], "").status.success());
+        assert_eq!(sql("select count(*) from events"), [[Some("130".to_owned())]]);
+
+        assert_eq!(undone(&game.import(&content, &["--undo"])), 100);
+        assert_eq!(sql(derived), before);
+        assert!(game.galoo(&["compact", "--game", "g"], "").status.success());
+        assert_eq!(sql(derived), before, "after the events have left the files");
+    }
 }
 
 #[test]
@@ -389,7 +365,7 @@ fn an_interrupted_undo_blocks_the_import_until_it_is_repeated() {
 fn an_import_of_an_earlier_release_is_undone_while_its_outcomes_are_complete() {
     let game = Game::new();
     let content = text(&[r#"{"steamid":"765","name":"Ann","ts":1600000000,"event":"kill"}"#.to_owned()]);
-    game.import_under_earlier_revision(&content, None);
+    game.import_under_earlier_rules(&content, None, "name");
     game.split();
     assert_eq!(undone(&game.import(&content, &["--undo"])), 1);
     game.assert_events(0);

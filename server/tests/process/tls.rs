@@ -1,6 +1,6 @@
 //! TLS between nodes, on real processes. The script in `tests/tls` starts its own nodes.
 
-use std::{path::Path, process::Command};
+use std::process::Command;
 
 use galoo_harness::{Cluster, Galoo, Security};
 
@@ -29,16 +29,6 @@ fn certificates_and_the_ca_rotate_without_a_restart() {
 #[ignore = "full tier: restarts each of three nodes twice"]
 fn two_rolling_restarts_switch_a_cluster_to_secure_mode() {
     run_scenario("two_rolling_restarts_switch_a_cluster_to_secure_mode", &["switch"]);
-}
-
-#[test]
-#[ignore = "full tier: builds and runs the previous release"]
-fn a_cluster_of_the_previous_release_is_switched_to_secure_mode() {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/release/build");
-    let built = Command::new(script).arg("d188639").output().expect("runs");
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    let released = String::from_utf8(built.stdout).expect("UTF-8");
-    run_scenario("a_cluster_of_the_previous_release_is_switched_to_secure_mode", &["switch", released.trim()]);
 }
 
 #[tokio::test]

@@ -154,7 +154,7 @@ def history(binary):
         by_player = "SELECT player_id, count(*) FROM events WHERE player_id IN ('device0', 'user0') GROUP BY 1"
         wait_until(lambda: session.run(by_player) == [("user0", 25003)], "the move")
         session.check(("SELECT sum(n) FROM daily", [(25000 + 3 * PLAYERS,)]))
-        cluster.cli("rollup", "verify", "--game", "g", "player_days")
+        cluster.cli("rollup", "verify", "--game", "g", "player_facts")
 
 
 def faults(binary):

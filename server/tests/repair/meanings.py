@@ -14,7 +14,7 @@ def a_refund_makes_no_payer(game):
         ("quin", "2024-09-14 13:00", "raid"),
     )
     game.define("CREATE GAME METRICS WITH (price = 'paid')")
-    game.check(("SELECT revenue, payers, conversion FROM daily_revenue", [(16, 1, 25)]))
+    game.check(("SELECT revenue, payers, conversion, refunds FROM daily_revenue", [(16, 2, 50, 2)]))
 
 
 def a_wrong_clock_adds_no_future_day(game):

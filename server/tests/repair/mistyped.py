@@ -59,8 +59,9 @@ def define_and_read(cluster, session, hook):
         check(session, sql, [(5,)])
     buy(session, "bob", "free")
     buy(session, "cid", 7.5)
-    for sql in reads:
+    for sql in reads[:2]:
         check(session, sql, [(12.5,)], '1 mistyped value of property "price"')
+    check(session, "SELECT revenue, unconverted FROM daily_revenue", [(12.5, 1)])
     check(session, "SELECT sum(price) FROM events", [(12.5,)], "declare --game GAME price float")
     wait_until(lambda: session.run("SELECT state FROM galoo.alerts") == [("firing",)], "the alert")
     expect_equal(session.run("SELECT ts FROM galoo.alert_history WHERE state = 'failing'"), [], "failed evaluations")

@@ -1,6 +1,6 @@
 """Checks TLS between nodes, certificate rotation and the switch to secure mode, on clusters that it starts.
 
-Usage: secure_cluster.py GALOO (membership | rotation | switch [FIRST_GALOO])
+Usage: secure_cluster.py GALOO (membership | rotation | switch)
 """
 
 import argparse
@@ -25,7 +25,7 @@ RAFT_PREFACE = b"\x01galoo.raft.v1\n"
 
 
 class TlsCluster(Cluster):
-    """Three nodes and a spare one, each with its own binary and security flags."""
+    """Three nodes and a spare one, each with its own security flags."""
 
     def __init__(self, binary):
         super().__init__(binary, 3)
@@ -41,7 +41,7 @@ class TlsCluster(Cluster):
         return self.scratch / name
 
     def configure(self, node, *flags):
-        node.binary, node.flags = self.binary, list(map(str, flags))
+        node.flags = list(map(str, flags))
 
     def form_secure(self):
         for node in self.nodes:
@@ -239,15 +239,12 @@ def roll(cluster, *flags):
     cluster.check_writes()
 
 
-def switch(cluster, first_binary=None):
-    for node in cluster.nodes:
-        node.binary = os.path.abspath(first_binary or cluster.binary)
+def switch(cluster):
     cluster.form()
     roll(cluster, "--certs-dir", cluster.certs, "--insecure")
     for node in cluster.nodes:
         wait_for_log(node, "INSECURE: TLS is offered but not required")
         expect_equal([get(node, "/healthz", tls)[0] for tls in (None, tls_context(cluster.certs))], [200, 200], "HTTP")
-    cluster.cli("cluster", "upgrade")
     os.environ["GALOO_CERTS_DIR"] = str(cluster.certs)
     roll(cluster, "--certs-dir", cluster.certs)
     expect_equal([get(node, "/healthz")[0] for node in cluster.nodes], [400] * 3, "plaintext HTTP")
@@ -258,11 +255,10 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("binary")
     parser.add_argument("scenario", choices=scenarios)
-    parser.add_argument("arguments", nargs="*")
     args = parser.parse_args()
     os.environ.pop("GALOO_CERTS_DIR", None)
     with TlsCluster(args.binary) as cluster:
-        scenarios[args.scenario](cluster, *args.arguments)
+        scenarios[args.scenario](cluster)
 
 
 if __name__ == "__main__":

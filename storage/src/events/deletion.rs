@@ -7,7 +7,7 @@
 //! rewrites its files on its own and then drops the entries ([`crate::compaction`]), so no outcome may depend on the row.
 //!
 //! Deleted events stay in the files until every rollup has [subtracted](crate::rollup::maintain::corrections) them.
-//! Before cluster version 4, rollups are [rebuilt](crate::rollup::maintain::rebuild) instead.
+//! After a deletion in a format before 13, rollups are [rebuilt](crate::rollup::maintain::rebuild) instead.
 
 pub(crate) mod apply;
 

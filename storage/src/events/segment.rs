@@ -18,8 +18,8 @@
 //! still compress and prune well. With slots, the number of columns follows the widest event type instead of the sum of
 //! all types. The [`footer`] says which property a slot holds for each type.
 //!
-//! Format 1, which is written before cluster version 4, has no slots and no such footer, and its runs continue each
-//! other's order.
+//! Format 1, which releases up to 0.3.0 wrote, has no slots and no such footer, and its runs continue each other's
+//! order. Cold segments are never converted, so it stays readable.
 //!
 //! The Parquet pages, footer, indexes and filters carry no checksums. Instead, the segment's record in the engine holds
 //! the file's length and a CRC-32 of each 64 KiB block.

@@ -13,7 +13,7 @@
 
 use std::{collections::HashMap, ops::RangeInclusive};
 
-use galoo_proto::{ClusterVersion, Seq, record::MovedBlock};
+use galoo_proto::{Seq, record::MovedBlock};
 use prost::Message;
 
 use crate::{
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The first format that stores tie keys.
-const SINCE_FORMAT: u32 = ClusterVersion::V4.shard_format();
+const SINCE_FORMAT: u32 = 13;
 
 /// Returns the tie key of the copy with a sequence number, unless its move has ranks.
 pub(crate) fn of_copy(seq: u64) -> i64 {

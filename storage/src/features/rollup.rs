@@ -37,7 +37,7 @@ pub use self::definition::{
 };
 
 /// The newest format of [`galoo_proto::rollup::Rollup`] that this binary supports. It is used by rollups with an
-/// [`expression`] or with [`calendar`] buckets, and requires cluster version 2.
+/// [`expression`] or with [`calendar`] buckets.
 pub const COMPUTED_VERSION: u32 = 3;
 /// The format of other rollups that replace another rollup or have an end time.
 pub const FORMAT_VERSION: u32 = 2;

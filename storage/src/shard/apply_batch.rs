@@ -13,7 +13,7 @@ use galoo_proto::{
 use prost::Message;
 
 use super::{
-    FORMAT_VERSION_INITIAL, HashMap, Shard, WriteStats,
+    HashMap, Shard, WriteStats,
     merge::{self, JoiningShards},
     new_chunk,
     overlay::Overlay,
@@ -272,7 +272,6 @@ impl ApplyBatch {
         self.end_run();
         self.locks.stage(self.keyspace, &mut self.state, &mut self.batch);
         self.stage_index_states();
-        self.state.version = self.state.version.max(FORMAT_VERSION_INITIAL);
         self.state.applied = self.index;
 
         // A partly applied entry is stored as the previous index plus a command count. A replay after a crash then

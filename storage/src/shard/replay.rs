@@ -20,7 +20,7 @@ use std::{
 };
 
 use galoo_proto::{
-    ClusterVersion, GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
+    GameId, Hlc, Keyspace, ShardId, Token, TokenRange,
     command::{
         CollectTransactions, Command, ForgetPlayer, Join, Outcome, ResolveTransaction, Seal, Thaw, command::Body,
         outcome,
@@ -366,8 +366,8 @@ impl Replay {
         let batch = replayed.shard.pending_batch()?;
         batch.state.applied_commands = 0;
         let index = batch.index.max(batch.entered()) + 1;
-        // A newer format would lock out the nodes of an older release that can restore this backup.
-        let format = batch.state.version.max(ClusterVersion::V2.shard_format());
+        // The newest format would lock out the nodes of the previous release, which can restore this backup too.
+        let format = batch.state.version.max(11);
         let header = CommandHeader { format, hlc: Hlc(0) };
         self.staged.0.insert(id);
         take(&mut replayed.shard, index, header, ApplyItem::Command(Some(body)))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use galoo_proto::{ClusterVersion, limits::ID_PREFIXES_MAX};
+use galoo_proto::limits::ID_PREFIXES_MAX;
 use galoo_storage::{
     columns::{Columns, attribution_steps},
     engine::WriteBatch,
@@ -17,7 +17,7 @@ use galoo_storage::{
 
 use super::*;
 
-const FORMAT_11: u32 = ClusterVersion::V2.shard_format();
+const FORMAT_11: u32 = 11;
 
 fn new_world(dir: &Path) -> World {
     World::new(dir, Arc::new(MemoryEngine::default()), None)

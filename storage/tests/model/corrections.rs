@@ -1,6 +1,6 @@
 //! Rollups follow deletions and updates without a new version, and are right before they have stored the correction.
 
-use galoo_proto::{ClusterVersion, RollupId, command::DeleteEvents};
+use galoo_proto::{RollupId, command::DeleteEvents};
 use galoo_storage::{
     deletion::encode_seqs,
     rollup::{
@@ -176,10 +176,10 @@ fn a_replacement_is_rejected_once_its_original_has_expired() {
 fn a_deletion_in_an_earlier_format_needs_a_rebuild_even_after_a_later_one() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = Corrected::new(dir.path()).world;
-    for (seq, version) in [(1, ClusterVersion::V3), (2, ClusterVersion::V4)] {
+    for (seq, format) in [(1, 12), (2, 13)] {
         let range = Some(TokenRange::FULL.into());
         let delete = DeleteEvents { range, seqs: encode_seqs([Seq(seq)]), ..DeleteEvents::default() };
-        world.apply_in_format(version.shard_format(), Body::DeleteEvents(delete));
+        world.apply_in_format(format, Body::DeleteEvents(delete));
         assert_eq!(rebuild::due(&world.view()).expect("reads"), Vec::from_iter((1..=rollups::KINDS).map(RollupId)));
     }
 }

@@ -52,7 +52,7 @@ fn correct_in(
     let replacements: Vec<_> = originals.iter().map(replace).collect();
     if !seqs.is_empty() {
         let mut command = command(world, seqs, replacements.iter().flatten().cloned().collect());
-        if remainder % 2 == 1 && version >= ClusterVersion::V4 {
+        if remainder % 2 == 1 && version.shard_format() >= 13 {
             command.tokens = originals.iter().map(|event| Token::of(&event.player_id).0).collect();
         }
         assert_eq!(rejection(world.apply_in_format(version.shard_format(), Body::DeleteEvents(command))), None);
@@ -121,9 +121,13 @@ fn deletions_match_their_golden_bytes() {
     formats::expect_lines("deletions.txt", &golden_lines(ClusterVersion::NEWEST));
 
     // The state has the format of the appends before the deletions.
-    let released = std::fs::read_to_string(Path::new(formats::GOLDEN).join("v12/deletions.txt")).expect("reads");
-    let found = golden_lines(ClusterVersion::V3).join("\n").replace(" 080d", " 080c");
-    assert_eq!(found, released.trim_end());
+    for version in [3, 4].map(ClusterVersion::from_number) {
+        let format = version.shard_format();
+        let path = Path::new(formats::GOLDEN).join(format!("v{format}/deletions.txt"));
+        let newest = format!(" 08{:02x}", ClusterVersion::NEWEST.shard_format());
+        let found = golden_lines(version).join("\n").replace(&newest, &format!(" 08{format:02x}"));
+        assert_eq!(found, std::fs::read_to_string(path).expect("reads").trim_end());
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -19,7 +19,6 @@ use galoo_storage::{
     scan::Step,
     shard::FORMAT_VERSION,
 };
-use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use proptest::{
     strategy::ValueTree,
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
@@ -232,7 +231,7 @@ fn every_format_matches_its_golden_bytes() {
     }
 }
 
-/// A cluster at version 2 still writes format 11. Format 12 adds deletions and changes only the inner nodes of
+/// Logs and archives still have format 11. Format 12 adds deletions and changes only the inner nodes of
 /// leaderboards, so the tests of its golden files also guard those of format 11.
 #[test]
 fn format_12_repeats_the_golden_files_of_format_11() {
@@ -255,8 +254,8 @@ fn format_12_repeats_the_golden_files_of_format_11() {
     }
 }
 
-/// A cluster at version 3 still writes format 12, so the tests of the golden files of format 13 must guard it too. The
-/// next test guards the segments, which differ. The deletions and the rows of cells have other tests.
+/// Logs and archives still have format 12, so the tests of the golden files of format 13 must guard it too. The
+/// segments, the deletions and the rows of cells differ, and have other tests.
 #[test]
 fn format_13_repeats_the_golden_files_of_format_12() {
     let segments = format!("meta {}", hex::encode(key::segments(KEYSPACE).start));
@@ -278,29 +277,48 @@ fn format_13_repeats_the_golden_files_of_format_12() {
     }
 }
 
-/// Before cluster version 4, a segment has the columns, rows and order of those that release 0.3.0 wrote.
+/// A cluster at version 4 still writes format 13, so the tests of the golden files of format 14 must guard it too.
 #[test]
-fn segments_of_format_1_equal_the_released_ones() {
-    let table = |path: &Path| {
-        let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-        let reader =
-            ParquetRecordBatchReaderBuilder::try_new_with_options(fs::File::open(path).expect("opens"), options);
-        let batches: Vec<_> = reader.expect("is Parquet").build().expect("starts").map(Result::unwrap).collect();
-        let [batch] = &batches[..] else { panic!("{} is small", path.display()) };
-        let columns = batch.schema().fields().iter().cloned().zip(batch.columns().iter().cloned()).collect::<Vec<_>>();
-        columns.into_iter().map(|(field, array)| (field.name().clone(), (field, array))).collect::<BTreeMap<_, _>>()
-    };
-    let dir = tempfile::tempdir().expect("directory");
-    let world = populated(dir.path(), Arc::new(MemoryEngine::default()));
-    let layout = Layout::of(galoo_proto::ClusterVersion::V3);
-    let segments = merges::segments(&world);
-    let retain = retain_filter(&world.view(), Seq(segments.last().expect("a segment").last_seq)).expect("reads");
-    let merged = merge_segments(&world.files, SHARD, KEYSPACE, &segments, layout, &retain, &mut |_| Step::Continue);
-    let merged = merged.expect("merges").expect("is not cancelled");
+fn format_14_repeats_the_golden_files_of_format_13() {
+    for file in fs::read_dir(Path::new(GOLDEN).join("v13")).expect("lists") {
+        let name = file.expect("lists").file_name();
+        // The merged segment has its own format number. That of 13 is an example of segment format 1.
+        if name == "merged.txt" || name == "281474976710657.parquet" {
+            continue;
+        }
+        let read = |version: &str| {
+            let bytes = fs::read(Path::new(GOLDEN).join(version).join(&name)).expect("reads");
+            // The first field of a command and of a shard's state is its format.
+            String::from_utf8(bytes).map(|text| text.replace("080e", "080d"))
+        };
+        assert!(read("v13") == read("v14"), "{}", name.display());
+    }
+}
 
-    let path = world.files.path(KEYSPACE, SegmentId(merged.id));
-    assert_eq!(merged.version, 1);
-    assert_eq!(table(&path), table(&Path::new(GOLDEN).join("v12").join(path.file_name().expect("a name"))));
+/// Nothing writes segments of format 1, so the golden ones are the input of this merge, which `galoo compact` runs.
+#[test]
+fn segments_of_format_1_are_merged_into_the_current_format() {
+    let golden = Path::new(GOLDEN).join("v12");
+    let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("directory"));
+    let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
+    let view = || View::open(engine.snapshot(), KEYSPACE, files.clone()).expect("opens").expect("is there");
+    let events = || -> Vec<_> {
+        let view = view();
+        let all = view.events_after(Seq(0), EventFilter::default()).map(|event| event.expect("reads"));
+        all.map(|event| (event.seq, event.ingest_hlc, event_content(event.event.as_ref().expect("event")))).collect()
+    };
+    let segments = merges::segments_in(&view());
+    assert!(segments.len() > 1 && segments.iter().all(|segment| segment.version == 1));
+    segments.iter().for_each(|segment| install_segment(&golden, &files, segment));
+    let before = events();
+
+    let retain = retain_filter(&view(), Seq(segments.last().expect("a segment").last_seq)).expect("reads");
+    let merged =
+        merge_segments(&files, SHARD, KEYSPACE, &segments, Layout::default(), &retain, &mut |_| Step::Continue);
+    let merged = merged.expect("merges").expect("is not cancelled");
+    assert_eq!(merged.version, galoo_storage::segment::FORMAT_VERSION);
+    assert!(commit_merge(&engine, KEYSPACE, &segments, &merged).expect("commits"));
+    assert_eq!(events(), before);
 }
 
 /// A merged segment is encoded differently from a newly built one. Its record must match the golden bytes, which covers
@@ -327,9 +345,7 @@ fn a_merged_segment_matches_its_golden_bytes() {
     }
     assert_eq!(found, fs::read_to_string(golden.join("merged.txt")).expect("reads"));
 
-    let versions = fs::read_dir(GOLDEN).expect("lists").map(|version| version.expect("lists").path());
-    // The earliest versions have no golden merged segment.
-    for golden in versions.filter(|golden| golden.join("merged.txt").exists()) {
+    for golden in fs::read_dir(GOLDEN).expect("lists").map(|version| version.expect("lists").path()) {
         let (engine, dir) = (engine_of(&golden), tempfile::tempdir().expect("directory"));
         let files = Arc::new(SegmentFiles::new(dir.path()).expect("directory"));
         let record = bytes(fs::read_to_string(golden.join("merged.txt")).expect("reads").trim_end());

@@ -16,7 +16,12 @@ use std::{
 
 use bytes::Bytes;
 use galoo_consensus::{entry, log_store::GroupRecord, wire};
-use galoo_import::{detect::MappingOptions, fields::Fields, mapping::Mapping, timestamp::TimeUnit};
+use galoo_import::{
+    detect::MappingOptions,
+    mapper::Mapper,
+    plan::{Plan, PlanOptions},
+    timestamp::{TimeUnit, TimeUnitOption},
+};
 use galoo_proto::{
     Keyspace,
     command::{Command, Outcome},
@@ -60,7 +65,7 @@ pub fn names() -> Vec<&'static str> {
 }
 
 /// Golden rows of every kind, one per line as `family key value` with key and value in hex.
-const GOLDEN: &str = include_str!("../../../storage/tests/golden/v7/rows.txt");
+const GOLDEN: &str = include_str!("../../../storage/tests/golden/v10/rows.txt");
 const KEYSPACE: Keyspace = Keyspace(3);
 
 fn bytes_of(digits: &str) -> Vec<u8> {
@@ -166,16 +171,18 @@ fn properties(bytes: &[u8]) {
 
 /// Maps an import line, which must give either a valid event or an error.
 fn lines(bytes: &[u8]) {
-    let named = |name: &str| name.to_owned();
-    let fields = Fields {
-        player: named("p"),
-        time: named("t.at"),
-        time_unit: if bytes.len().is_multiple_of(2) { TimeUnit::Milliseconds } else { TimeUnit::Rfc3339 },
-        event_type: named("e"),
-        event_id: Some(named("i")),
+    let named = |name: &str| Some(name.to_owned());
+    let unit = if bytes.len().is_multiple_of(2) { TimeUnit::Milliseconds } else { TimeUnit::Rfc3339 };
+    let fields = MappingOptions {
+        player_field: named("p"),
+        time_field: named("t.at"),
+        time_unit: TimeUnitOption::Given(unit),
+        type_field: named("e"),
+        id_field: named("i"),
     };
-    let mut mapping = Mapping::new(fields).expect("the field names are valid");
-    if let Ok(event) = mapping.map(bytes) {
+    let plan = Plan::new(&PlanOptions { fields, ..PlanOptions::default() }, &[], false);
+    let mut mapper = Mapper::new(&plan.expect("the options name every field")).expect("the field names are valid");
+    if let Ok(Some(event)) = mapper.map(bytes) {
         properties::check(&event.properties).expect("an imported event has valid properties");
         assert!(!event.player_id.is_empty() && !event.event_type.is_empty());
     }
@@ -234,7 +241,7 @@ mod tests {
 
     const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
     /// Golden meta group commands, one per line as `command outcome` in hex.
-    const META: &str = include_str!("../../../crates/cluster/tests/golden/v1/commands.txt");
+    const META: &str = include_str!("../../../crates/cluster/tests/golden/v7/commands.txt");
 
     /// Returns one small seed of each shape as `(target, name, bytes)`.
     fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {

@@ -30,7 +30,6 @@ impl Game {
     /// Fails with the code `failed_precondition` if another kind has the name or the prefix. An attempt has no timeout,
     /// because it may scan the state that an earlier release has written.
     pub async fn declare_entity_kind(&self, name: &str, prefix: Option<&str>) -> Result<EntityKind> {
-        self.client.require_version_3(Some("an entity kind")).await?;
         let kind = proto::EntityKind { name: name.to_owned(), prefix: prefix.unwrap_or_default().to_owned() };
         let response = self.client.declare_entity_kind(self.name(), kind).await.map_err(Error::of_idempotent_write)?;
         let declared = response.kind.ok_or(crate::Error::Malformed("DeclareEntityKind returned no kind"))?;

@@ -26,9 +26,6 @@ impl Game {
     }
 
     async fn set_changes_retention(&self, name: &str, retention_ms: u64) -> Result<()> {
-        // A node of release 0.2.0 would ignore the retention.
-        self.client.require_version_3(Some("tracking a family's changes")).await?;
-
         // A declaration replaces the previous one, so it must repeat the other settings.
         let request = ListFamiliesRequest { game: self.name().to_owned() };
         let pending =

@@ -173,7 +173,6 @@ impl Game {
     /// # }
     /// ```
     pub async fn declare_index(&self, definition: IndexDefinition) -> Result<IndexStatus> {
-        self.client.require_version_3(Some("an index")).await?;
         let request = CreateIndexRequest { game: self.name().to_owned(), index: Some(definition.into_proto()) };
         let pending =
             self.client.call_admin(&request, |mut admin, request| async move { admin.create_index(request).await });

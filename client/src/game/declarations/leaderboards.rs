@@ -242,7 +242,6 @@ impl Game {
     /// # }
     /// ```
     pub async fn declare_leaderboard(&self, definition: LeaderboardDefinition) -> Result<LeaderboardStatus> {
-        self.client.require_version_3(Some("declaring a leaderboard")).await?;
         let leaderboard = Some(definition.into_proto());
         let request = DeclareLeaderboardRequest { game: self.name().to_owned(), leaderboard, must_be_new: false };
         let pending = self

@@ -64,7 +64,6 @@ impl Game {
     }
 
     async fn set_property_index(&self, property: &str, is_indexed: bool) -> Result<SetPropertyIndexResponse> {
-        self.client.require_version_3(Some("an index on an event property")).await?;
         let request =
             SetPropertyIndexRequest { game: self.name().to_owned(), property: property.to_owned(), drop: !is_indexed };
         let pending = self

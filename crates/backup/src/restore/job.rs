@@ -13,7 +13,7 @@ use galoo_node::{
     access::{AuditEntry, AuditPages},
 };
 use galoo_proto::{
-    ClusterVersion, GameId, Hlc, NodeId, ShardId,
+    GameId, Hlc, NodeId, ShardId,
     backup_peer::{GamePart, InstallPart, OpenTransactions, ReplayPart, ReplayedShard, part_request::Step},
     meta::{GameRecord, PublishGames, Restored, StageGame, publish_games::Named},
     pipes::PipeKind,
@@ -148,7 +148,7 @@ async fn choose(
     remove_remains(node, scratch).await?;
     check_target(node, request)?;
     let source = Source::choose(node, request, accepts_earlier, progress).await?;
-    // An older node would misread the newer records. It would take a viewer's key for one that may append.
+    // A node of the previous release would misread the newer records.
     node.local().require_version(source.catalogs.at.cluster_version(), "restoring this backup")?;
     Ok(source)
 }
@@ -440,24 +440,19 @@ impl<'a> Job<'a> {
     }
 
     fn stage_command(&self, game: &ReplayedGame<'_>) -> Result<(StageGame, NewIds), RestoreError> {
-        let mut restored = Restored {
+        let earlier_name = game.record.restored.as_ref().map(|earlier| earlier.original_name.clone());
+        let is_renamed = game.name != game.record.name;
+        let restored = Restored {
             cluster_id: self.source.cluster_id().to_owned(),
             game: game.record.id,
             hlc: self.source.point.time.0,
             staging_node: self.node.identity().node().0,
             retention_paused: true,
-            ..Restored::default()
-        };
-        if self.node.local().cluster_version() >= ClusterVersion::V4 {
-            restored.root_game = game.record.root_game();
-        }
-        if self.node.local().cluster_version() >= ClusterVersion::V3 {
-            let earlier =
-                game.record.restored.as_ref().map(|earlier| earlier.original_name.clone()).unwrap_or_default();
-            restored.original_name = if game.name == game.record.name { earlier } else { game.record.name.clone() };
+            root_game: game.record.root_game(),
+            original_name: if is_renamed { game.record.name.clone() } else { earlier_name.unwrap_or_default() },
             // The range lies above all game ids, and within the integers that JavaScript represents exactly.
-            restored.event_id_prefix = rand::random_range(1 << 32..1 << 53);
-        }
+            event_id_prefix: rand::random_range(1 << 32..1 << 53),
+        };
         let original = Original { catalog: &self.source.catalogs.at, game: game.record, shards: &game.shards };
         Ok(identities::stage(original, self.node.meta().next_ids(), game.replicas, restored)?)
     }

@@ -10,7 +10,7 @@ use futures::{
 use galoo_cluster::placement::spread::Candidates;
 use galoo_node::Node;
 use galoo_proto::{
-    ClusterVersion, NodeId,
+    NodeId,
     backup_peer::{OpenPart, PartRequest, PartResponse, part_request::Step},
 };
 use tokio::{
@@ -90,8 +90,8 @@ fn silent() -> Status {
 pub(super) struct Workers(Vec<Worker>);
 
 impl Workers {
-    /// Starts a part on each live node that can read the backup, except those in `excluded`. If there is none, or before
-    /// cluster version 3, this node restores everything.
+    /// Starts a part on each live node that can read the backup, except those in `excluded`. If there is none, this
+    /// node restores everything.
     pub(super) async fn start(
         node: &Arc<Node>,
         scratch: &Arc<Scratch>,
@@ -112,9 +112,8 @@ impl Workers {
                 worker.run(open, progress).await.map(|_| worker)
             }
         };
-        let is_shared = node.local().cluster_version() >= ClusterVersion::V3;
         let live = Candidates::new(&node.meta(), &node.clock().unreachable_nodes()).live();
-        let others = live.into_iter().map(NodeId).filter(|id| is_shared && !excluded.contains(id));
+        let others = live.into_iter().map(NodeId).filter(|id| !excluded.contains(id));
         let mut workers = Vec::new();
         for started in join_all(others.map(&start)).await {
             match started {

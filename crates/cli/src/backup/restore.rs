@@ -89,7 +89,7 @@ async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Res
     Ok(response.map_err(galoo_client::Error::from)?.into_inner())
 }
 
-/// Returns the games whose retention is paused, or none if the node does not say, as an older release does not.
+/// Returns the games whose retention is paused, or none if the node does not say.
 pub(crate) async fn retention_paused(client: &Client) -> Vec<String> {
     let Ok(mut client) = client.channel().map(RestoreClient::new) else { return Vec::new() };
     call(client.get_restore(GetRestoreRequest {})).await.map(|response| response.retention_paused).unwrap_or_default()

@@ -36,10 +36,6 @@ pub(super) struct SumArgs {
 }
 
 impl SumArgs {
-    pub(super) fn is_given(&self) -> bool {
-        self.source || self.sink || !self.source_of.is_empty() || !self.sink_of.is_empty()
-    }
-
     /// Returns a transaction that has only these marks.
     pub(super) fn marks(&self) -> TransactRequest {
         TransactRequest {

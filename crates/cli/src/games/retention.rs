@@ -6,14 +6,13 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use galoo_client::{Client, Error};
+use galoo_client::Client;
 use galoo_proto::{
     admin::{ConfigureGameRequest, Game},
     data::{EventFilter, Projection, ScanGameRequest},
     duration::{duration_or_never_ms, duration_text},
     limits::RETENTION_DELAY_MS,
 };
-use tonic::Code;
 
 use crate::{Failure, loss::LossArgs, output};
 
@@ -55,20 +54,14 @@ impl Retention {
                 delayed_retention_ms: Some(self.ms),
                 ..Default::default()
             };
-            match client.configure_game(request).await {
-                Ok(game) => {
-                    let starts = output::time_text(game.retention_starts_ms.cast_signed());
-                    output::stderr_line(format_args!(
-                        "warning: m means minutes, so this would delete events that are older than a day. No event \
-                         expires before {starts} UTC. For months, set the retention again in days, such as 180d. To \
-                         start at once, pass --now or write the unit as min"
-                    ));
-                    return Ok(Some(game));
-                }
-                // A cluster that has not been upgraded cannot wait.
-                Err(Error::Status { code: Code::Unimplemented | Code::FailedPrecondition, .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
+            let game = client.configure_game(request).await?;
+            let starts = output::time_text(game.retention_starts_ms.cast_signed());
+            output::stderr_line(format_args!(
+                "warning: m means minutes, so this would delete events that are older than a day. No event expires \
+                 before {starts} UTC. For months, set the retention again in days, such as 180d. To start at once, \
+                 pass --now or write the unit as min"
+            ));
+            return Ok(Some(game));
         }
 
         let (events, is_large) = match count_older(client, name, self.ms).await {

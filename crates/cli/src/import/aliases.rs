@@ -9,11 +9,10 @@ use std::{
 };
 
 use anyhow::Context;
-use galoo_client::{Client, Error};
+use galoo_client::Client;
 use galoo_import::counted;
 use galoo_proto::data::{AliasPair, AliasRequest, alias_result::Status};
 use serde::Serialize;
-use tonic::Code;
 
 use crate::Failure;
 
@@ -94,16 +93,7 @@ impl AliasQueue {
                 return Ok(first_refusal.map(|first| format!("could not merge {refused}; the first is {first}")));
             }
             let request = AliasRequest { game: game.to_owned(), aliases: pairs.clone(), source: source.to_owned() };
-            let results = match client.alias(request).await {
-                Ok(results) => results,
-                Err(Error::Status { code: Code::Unimplemented, .. }) => {
-                    return Ok(Some(unsupported("the node's version has no aliases; upgrade the cluster")));
-                }
-                Err(Error::Status { code: Code::FailedPrecondition, message }) => {
-                    return Ok(Some(unsupported(&message)));
-                }
-                Err(error) => return Err(error.into()),
-            };
+            let results = client.alias(request).await?;
 
             for (pair, result) in pairs.iter().zip(results) {
                 counts.pending += u64::from(result.pending);
@@ -125,10 +115,6 @@ impl AliasQueue {
 /// the aliases only if it names this source too.
 pub(super) fn source_of(producer: &str) -> String {
     format!("{}:aliases", galoo_import::manifest::Manifest::of(producer).undo_marker())
-}
-
-fn unsupported(reason: &str) -> String {
-    format!("anonymous ids were not merged into their players: {reason}, and then repeat the import")
 }
 
 /// Reads the pairs of the next request.

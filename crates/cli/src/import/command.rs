@@ -16,19 +16,14 @@ use galoo_import::{
     counted,
     dead_letter::DeadLetters,
     identity::base_name,
-    input::{Input, InputError, Opener},
-    mapper::{Mapper, Rules},
+    input::{Input, InputError},
+    mapper::Mapper,
     paths,
-    read_back::LineSet,
-    revision::Revision,
-    source::SourceError,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
-    CANNOT_REJECT, ImportArgs, Progress,
-    history::is_earlier_import,
-    read_runs, refused,
+    CANNOT_REJECT, ImportArgs, Progress, read_runs, refused,
     report::{Imported, Report, Totals},
     send, state, undo,
 };
@@ -68,8 +63,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
     let mut session = Session { args: &args, client: None, dead_letters };
 
     if let Some(file) = single {
-        let (input, opener) = open(&args, file).await.map_err(refused)?;
-        let imported = session.import(input, opener).await?;
+        let imported = session.import(open(&args, file).map_err(refused)?).await?;
         let rejected = session.finish()?;
         let printed = if quiet {
             output::line(imported.json(started, rejected.as_deref(), args.dry_run))
@@ -86,8 +80,8 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
             dead_letters.name_input(file);
         }
         let file_started = Instant::now();
-        let outcome = match open(&args, file).await {
-            Ok((input, opener)) => session.import(input, opener).await,
+        let outcome = match open(&args, file) {
+            Ok(input) => session.import(input).await,
             Err(InputError::Empty(_)) => {
                 output::stderr_line(format_args!("warning: skipped {}, which has no events", file.display()));
                 continue;
@@ -132,7 +126,7 @@ impl Session<'_> {
     }
 
     /// Imports one input, or only reads it in a dry run.
-    async fn import(&mut self, input: Input, opener: Opener) -> Result<Imported, Failure> {
+    async fn import(&mut self, input: Input) -> Result<Imported, Failure> {
         let started = Instant::now();
         let args = self.args;
 
@@ -153,8 +147,6 @@ impl Session<'_> {
             self.client = Some(client);
         }
         let (Some(client), Some(dead_letters)) = (&self.client, &mut self.dead_letters) else {
-            // While the opener exists, the bytes of a pipe are retained.
-            drop(opener);
             return dry_run(input);
         };
 
@@ -165,7 +157,7 @@ impl Session<'_> {
             let rate = progress.events as f64 / started.elapsed().as_secs_f64();
             bar.set_message(format!("{} lines, {rate:.0} events/s", progress.lines));
         };
-        let imported = send(input, opener, client, args.game(), dead_letters, on_progress).await;
+        let imported = send(input, client, args.game(), dead_letters, on_progress).await;
         bar.finish_and_clear();
         imported
     }
@@ -178,35 +170,21 @@ impl Session<'_> {
 }
 
 /// Opens a file and detects its format and fields. A compressed file is first read to its end to verify it.
-pub(super) async fn open(args: &ImportArgs, file: &Path) -> Result<(Input, Opener), InputError> {
-    let opener = args.opener(file)?;
+pub(super) fn open(args: &ImportArgs, file: &Path) -> Result<Input, InputError> {
     let spinner = spinner(file, args.connection.json);
-    let opened = opener.open(Revision::Current);
+    let opened = args.open(file);
     spinner.finish_and_clear();
-    let is_offline = args.dry_run && !args.undo;
-    let error = match opened {
-        Ok(input) => return Ok((input, opener)),
-        Err(error @ (InputError::Detect(_) | InputError::Source(SourceError::Format { .. }))) if !is_offline => error,
-        Err(error) => return Err(error),
-    };
-
-    // The current rules refuse some inputs that an earlier release accepted. Its import must remain repeatable.
-    let Ok(input) = opener.open(Revision::Release3).or_else(|_| opener.open(Revision::Release2)) else {
-        return Err(error);
-    };
-    let Ok(client) = args.connection.connect().await else { return Err(error) };
-    let is_earlier = is_earlier_import(&client, args.game(), &input.own_key, &input.name, &input.prefix).await;
-    if is_earlier { Ok((input, opener)) } else { Err(error) }
+    opened
 }
 
 fn dry_run(input: Input) -> Result<Imported, Failure> {
-    let mapper = Mapper::new(&input.plan, Rules::Extended).map_err(refused)?;
+    let mapper = Mapper::new(&input.plan).map_err(refused)?;
     let mut report = Report::default();
     let mut imported = read_runs(input, mapper, |batch| {
         report.count(&batch);
         true
     });
-    imported.finish(report, &LineSet::default());
+    imported.finish(report);
     Ok(imported)
 }
 

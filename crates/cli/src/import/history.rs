@@ -2,22 +2,20 @@
 //!
 //! [`galoo_import::manifest`] describes the records and makes the decisions. This module reads and writes the records.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use anyhow::Context;
 use futures::future::try_join_all;
 use galoo_client::Client;
 use galoo_import::{
     identity,
-    input::{Input, Opener},
+    input::Input,
     manifest::{self, Manifest, RunContent, RunRecord},
-    mapper::Rules,
-    revision::Revision,
+    mapper::Mapper,
 };
 use galoo_proto::ids::producer_group;
 use tokio::{sync::mpsc, time::Instant};
 
-use super::{Batch, CONFLICT_CAUSES, HOW_TO_STORE, first_batch, other_options, refused};
+use super::{Batch, CONFLICT_CAUSES, HOW_TO_STORE, refused};
 use crate::Failure;
 
 /// Maximum number of runs that are recorded together. Their records normally fit in one id.
@@ -25,20 +23,20 @@ pub(super) const RECORDED_TOGETHER_MAX: usize = 15;
 /// Maximum time that a run waits for later runs to be recorded with.
 const RECORD_DELAY: Duration = Duration::from_millis(200);
 
+/// The advice for an input that a release with other rules has imported.
+const HOW_TO_REPLACE: &str = "\
+To replace the earlier import, repeat it with --undo first. To store only new lines, copy them to a file with another \
+name. If the whole input is new, pass --source with a new name.";
+
 /// The earlier imports of one input.
 pub(super) struct History {
     client: Client,
     game: String,
-    /// The id of the main producer.
-    pub(super) source: String,
-    /// `None` if the source was first imported by a release that stored no records.
-    pub(super) manifest: Option<Manifest>,
+    manifest: Manifest,
     /// Whether the input is new, although a file with the same name was imported before.
     pub(super) reuses_name: bool,
-    /// The rules under which the source was first imported.
-    pub(super) rules: Rules,
-    /// Whether the input keeps the mapping of an earlier release, although the current one starts with other events.
-    pub(super) keeps_mapping: bool,
+    /// Whether a release with other rules first imported the source.
+    is_old: bool,
     /// The group of the most recently read page, and its records.
     page: (String, Vec<RunRecord>),
 }
@@ -73,21 +71,9 @@ impl Listing {
         identify(&self.sources, own_key, name, prefix)
     }
 
-    /// Returns the revision of the rules under which the source `key` was first imported.
-    fn revision(&self, key: &str) -> Revision {
-        self.manifest(key).revision(&self.markers)
-    }
-
-    /// Returns the rules under which the source `key` was first imported, given the input that continues it.
-    fn rules(&self, key: &str, is_verbatim: bool) -> Rules {
-        let manifest = self.manifest(key);
-        if self.markers.contains(&manifest.rules_marker()) || !is_verbatim {
-            Rules::Extended
-        } else if manifest.is_marked(&self.markers) {
-            Rules::BasicRecorded
-        } else {
-            Rules::Basic
-        }
+    /// Returns whether a release with other rules first imported the source `key`.
+    fn is_old(&self, key: &str) -> bool {
+        !self.manifest(key).has_current_rules(&self.markers)
     }
 
     /// Returns whether `first`, the first batch of an input, has the recorded events of the source `key`.
@@ -97,54 +83,42 @@ impl Listing {
             && first.continues(&read_page(client, game, &manifest.page(0)).await?))
     }
 
-    /// Returns the source that `input` continues, and the input under that source's revision of the rules. `content`
-    /// is the first batch under the current revision.
-    async fn find(
-        &self,
-        client: &Client,
-        game: &str,
-        input: Input,
-        opener: Opener,
-        content: Option<&RunContent>,
-    ) -> Result<(Option<String>, Input), Failure> {
-        let opener = Arc::new(opener);
+    /// Returns the source that `input` continues.
+    async fn find(&self, client: &Client, game: &str, input: &Start) -> Result<Option<String>, Failure> {
         if let Some(key) = self.identify(&input.own_key, &input.name, &input.prefix) {
-            return match self.revision(&key) {
-                Revision::Current => Ok((Some(key), input)),
-                earlier => Ok((Some(key), reopen(&opener, earlier).await?.map_err(|_| other_options(&input.name))?)),
-            };
+            return Ok(Some(key));
         }
 
         // A repair within the first MiB changes the file's identity, but not its recorded events.
-        let keys = |revision: Revision| -> Vec<&String> {
-            self.sources.iter().filter(|key| self.revision(key) == revision).collect()
-        };
-        for key in keys(Revision::Current) {
-            if let Some(content) = content
-                && self.is_continued(client, game, key, content).await?
-            {
-                return Ok((Some(key.clone()), input));
+        let Some(first) = &input.first else { return Ok(None) };
+        for key in &self.sources {
+            if self.is_continued(client, game, key, first).await? {
+                return Ok(Some(key.clone()));
             }
         }
-        for revision in [Revision::Release3, Revision::Release2] {
-            if keys(revision).is_empty() {
-                continue;
-            }
-            // If the earlier rules cannot read the input, it is not a repaired version of a file that they imported.
-            let Ok(earlier) = reopen(&opener, revision).await? else { continue };
-            let extended = first_batch(&earlier, Rules::Extended)?;
-            let basic = if earlier.is_verbatim { first_batch(&earlier, Rules::BasicRecorded)? } else { None };
-            for key in keys(revision) {
-                let is_extended = self.rules(key, earlier.is_verbatim) == Rules::Extended;
-                let comparable = if is_extended { &extended } else { &basic };
-                if let Some(batch) = comparable
-                    && self.is_continued(client, game, key, &batch.content).await?
-                {
-                    return Ok((Some(key.clone()), earlier));
-                }
-            }
-        }
-        Ok((None, input))
+        Ok(None)
+    }
+}
+
+/// The start of an input, by which an earlier import of it is recognized.
+pub(super) struct Start {
+    name: String,
+    own_key: String,
+    prefix: Vec<u8>,
+    /// The first batch, unless the input is empty.
+    first: Option<RunContent>,
+}
+
+impl Start {
+    pub(super) fn of(input: &Input) -> Result<Self, Failure> {
+        let mut mapper = Mapper::new(&input.plan).map_err(refused)?;
+        let first = input.first.as_ref().and_then(|run| mapper.map_run(run).into_iter().next());
+        Ok(Self {
+            name: input.name.clone(),
+            own_key: input.own_key.clone(),
+            prefix: input.prefix.to_vec(),
+            first: first.map(|batch| batch.content),
+        })
     }
 }
 
@@ -157,12 +131,7 @@ fn identify(keys: &[String], own_key: &str, name: &str, prefix: &[u8]) -> Option
 /// Returns the manifest of the import that `input` would continue, or `None` if its import is already undone.
 ///
 /// Unlike [`History::open`], it stores nothing.
-pub(super) async fn find_import(
-    client: &Client,
-    game: &str,
-    input: Input,
-    opener: Opener,
-) -> Result<Option<Manifest>, Failure> {
+pub(super) async fn find_import(client: &Client, game: &str, input: Start) -> Result<Option<Manifest>, Failure> {
     let listing = Listing::read(client, game, &input.own_key).await?;
     let all = [listing.sources.as_slice(), listing.undone.as_slice()].concat();
     let closest = identify(&all, &input.own_key, &input.name, &input.prefix);
@@ -177,9 +146,7 @@ pub(super) async fn find_import(
         )));
     }
 
-    let first = first_batch(&input, Rules::Extended)?;
-    let (key, input) = listing.find(client, game, input, opener, first.as_ref().map(|batch| &batch.content)).await?;
-    let key = match key {
+    let key = match listing.find(client, game, &input).await? {
         Some(key) => key,
         None if is_undone => return Ok(None),
         None => {
@@ -192,10 +159,10 @@ pub(super) async fn find_import(
     };
 
     // An identity can fit another input, such as a file with the same name and content in another partition.
+    // The events of an old source cannot be compared, because its release may have read the lines differently.
     let manifest = listing.manifest(&key);
-    let first = first_batch(&input, listing.rules(&key, input.is_verbatim))?;
     let records = read_page(client, game, &manifest.page(0)).await?;
-    if first.is_some_and(|batch| batch.content.plan(&records).is_none()) {
+    if !listing.is_old(&key) && input.first.is_some_and(|first| first.plan(&records).is_none()) {
         return Err(refused(format_args!(
             "the first events of {} differ from those that were imported; an undo needs the input and the options of \
              the import",
@@ -205,60 +172,50 @@ pub(super) async fn find_import(
     Ok(Some(manifest))
 }
 
-/// Opens an input under the rules of an earlier release, on a blocking thread.
-async fn reopen(opener: &Arc<Opener>, revision: Revision) -> Result<Result<Input, Failure>, Failure> {
-    let opener = Arc::clone(opener);
-    let opened = tokio::task::spawn_blocking(move || opener.open(revision)).await;
-    Ok(opened.context("the reader thread failed")?.map_err(refused))
-}
-
-/// Returns whether an earlier release imported an input. A game that cannot be read has no such import.
-pub(super) async fn is_earlier_import(client: &Client, game: &str, own_key: &str, name: &str, prefix: &[u8]) -> bool {
-    let Ok(listing) = Listing::read(client, game, own_key).await else { return false };
-    listing.identify(own_key, name, prefix).is_some_and(|key| listing.revision(&key) != Revision::Current)
-}
-
 impl History {
-    /// Chooses the source to import under, and returns the input under the revision of the rules that this source has.
-    /// `input` is replaced with one from `opener` if an earlier release imported it.
-    pub(super) async fn open(
-        client: &Client,
-        game: &str,
-        input: Input,
-        opener: Opener,
-    ) -> Result<(Self, Input), Failure> {
-        let own_key = input.own_key.clone();
-        let listing = Listing::read(client, game, &own_key).await?;
-        let first = first_batch(&input, Rules::Extended)?;
-        let content = first.as_ref().map(|batch| &batch.content);
-
-        let (continued, input) = listing.find(client, game, input, opener, content).await?;
-        let is_new = continued.is_none();
-        let source = continued.unwrap_or(own_key);
-        let manifest = listing.manifest(&source);
-        if is_new {
-            client.register_producer(game, &manifest.rules_marker()).await?;
-            for marker in manifest.revision_markers(Revision::Current) {
-                client.register_producer(game, &marker).await?;
+    /// Chooses the source to import under.
+    ///
+    /// # Errors
+    /// An earlier release may have stored the input, and its records cannot show which lines.
+    pub(super) async fn open(client: &Client, game: &str, input: Start) -> Result<Self, Failure> {
+        let name = &input.name;
+        let listing = Listing::read(client, game, &input.own_key).await?;
+        let continued = listing.find(client, game, &input).await?;
+        let manifest = listing.manifest(continued.as_ref().unwrap_or(&input.own_key));
+        match &continued {
+            Some(_) if manifest.is_marked(&listing.markers) => {}
+            Some(_) => {
+                return Err(refused(format_args!(
+                    "Galoo 0.1.0 imported {name} without recording its lines, so this import stored \
+                     nothing.\n{HOW_TO_REPLACE}"
+                )));
             }
-            client.register_producer(game, &manifest.marker(content)).await?;
+            // A repaired file is recognized by its events, which the rules of an old source may have made otherwise.
+            None if listing.sources.iter().any(|key| listing.is_old(key)) => {
+                return Err(refused(format_args!(
+                    "an earlier version of Galoo imported another file named {name}, and this one may be an edited \
+                     copy, so this import stored nothing.\n{HOW_TO_REPLACE} An undo needs the original file."
+                )));
+            }
+            None => {
+                for marker in manifest.rules_markers().into_iter().chain([manifest.marker(input.first.as_ref())]) {
+                    client.register_producer(game, &marker).await?;
+                }
+            }
         }
-
-        let rules = if is_new { Rules::Extended } else { listing.rules(&source, input.is_verbatim) };
-        let keeps_mapping = !is_new
-            && listing.revision(&source) != Revision::Current
-            && first_batch(&input, Rules::Extended)?.map(|batch| batch.events) != first.map(|batch| batch.events);
-        let history = Self {
+        Ok(Self {
             client: client.clone(),
             game: game.to_owned(),
-            source: manifest.producer().to_owned(),
-            manifest: (is_new || manifest.is_marked(&listing.markers)).then_some(manifest),
-            reuses_name: is_new && !listing.sources.is_empty(),
-            rules,
-            keeps_mapping,
+            manifest,
+            reuses_name: continued.is_none() && !listing.sources.is_empty(),
+            is_old: continued.is_some_and(|key| listing.is_old(&key)),
             page: Default::default(),
-        };
-        Ok((history, input))
+        })
+    }
+
+    /// Returns the id of the main producer.
+    pub(super) fn source(&self) -> &str {
+        self.manifest.producer()
     }
 
     /// Passes the batches from `parsed` on to `recorded`, each after its record is stored and its repairs
@@ -294,7 +251,7 @@ impl History {
 
     /// Records the batches up to the first one that differs from an earlier import, and returns their number.
     async fn record_together(&mut self, batches: &mut [Batch]) -> Result<usize, Failure> {
-        let Some(manifest) = &self.manifest else { return Ok(batches.len()) };
+        let manifest = &self.manifest;
         let (mut records, mut unchanged) = (Vec::new(), 0);
         for batch in batches {
             let group = manifest.page(batch.number);
@@ -319,11 +276,18 @@ impl History {
 
     fn edited(&self, batch: &Batch) -> Failure {
         let (first, last) = (batch.line_first, batch.line_last);
+        if self.is_old {
+            return Failure::Refused(format!(
+                "lines {first} to {last} differ from what an earlier version of Galoo imported: this version reads \
+                 them differently, or the input or the options have changed. This import stored nothing from line \
+                 {first} on.\n{HOW_TO_REPLACE}"
+            ));
+        }
         Failure::Refused(format!(
             "lines {first} to {last} differ from an earlier import: their batch of {} was already used for different \
              content. {CONFLICT_CAUSES} The valid lines before line {first} are stored, and this import stored nothing \
              from that line on.\n{HOW_TO_STORE}",
-            self.source
+            self.source()
         ))
     }
 }

@@ -7,7 +7,6 @@ use galoo_import::{
     format::Format,
     input::Input,
     mapper::{Batch, Mapper},
-    read_back::LineSet,
 };
 use galoo_proto::value::Event;
 use serde_json::{Value, json};
@@ -29,8 +28,6 @@ pub(crate) struct Report {
     pub(crate) duplicates: u64,
     /// The events that the game's ingest policy has quarantined or dropped.
     pub(super) withheld: u64,
-    /// The skipped lines that are not stored, possibly because they were erased or have expired.
-    unverified: u64,
     /// Why the first invalid lines were rejected.
     reasons: Vec<String>,
     first_event: Option<Event>,
@@ -51,9 +48,10 @@ impl Report {
     }
 
     fn json(&self, started: Instant, rejected: Option<&Path>, is_dry: bool) -> Value {
+        // `unverified` is a documented key. It is 0, because every skipped line has been compared with the manifest.
         json!({
             "lines": self.lines, "bad_lines": self.bad_lines, "events": self.events,
-            "events_stored": self.stored, "duplicates": self.duplicates, "unverified": self.unverified,
+            "events_stored": self.stored, "duplicates": self.duplicates, "unverified": 0,
             "seconds": started.elapsed().as_secs_f64(), "rejected": rejected.map(|path| path.display().to_string()),
             "dry_run": is_dry, "aliases": self.aliases, "withheld": self.withheld,
         })
@@ -93,37 +91,14 @@ impl Imported {
     /// Collects the results of reading `input`.
     pub(super) fn new(input: &Input, mapper: Mapper, ended: Result<(), Failure>) -> Self {
         let fields = &mapper.plan.detection.fields;
-        let mut warnings = input.runs.warnings(&[&fields.player, &fields.time, &fields.event_type]);
-        if *fields != input.plan.detection.fields || mapper.plan.vendor != input.plan.vendor {
-            warnings.push(format!(
-                "an earlier version of Galoo imported this input, so it keeps that version's mapping ({fields}) and \
-                 envelope keys are not copied"
-            ));
-        }
+        let warnings = input.runs.warnings(&[&fields.player, &fields.time, &fields.event_type]);
         let (report, source, format) = (Report::default(), input.own_key.clone(), input.format);
         Self { report, source, reuses_name: false, ended, format, mapper, warnings }
     }
 
-    /// Warns that the input was mapped as by the release that first imported it.
-    pub(super) fn warn_of_earlier_mapping(&mut self) {
-        let fields = &self.mapper.plan.detection.fields;
-        self.warnings.push(format!(
-            "an earlier version of Galoo imported this input, so it is still read as that version read it ({fields}); \
-             import it into a new game to get the current mapping"
-        ));
-    }
-
     /// Adds the counters and prints the warnings.
-    pub(super) fn finish(&mut self, report: Report, unverified: &LineSet) {
-        self.report = Report { unverified: unverified.count(), ..report };
-        if let Some(first) = unverified.first() {
-            self.warnings.push(format!(
-                "{} of the skipped lines are not stored, the first of them line {first}. This is expected if their \
-                 events have expired or their players were erased. If you edited them, import them from a file with \
-                 another name.",
-                unverified.count()
-            ));
-        }
+    pub(super) fn finish(&mut self, report: Report) {
+        self.report = report;
         if self.report.withheld > 0 {
             let events = counted(self.report.withheld, "event");
             self.warnings
@@ -202,7 +177,6 @@ impl Totals {
         total.stored += added.stored;
         total.duplicates += added.duplicates;
         total.withheld += added.withheld;
-        total.unverified += added.unverified;
         total.aliases.add(added.aliases);
         let mut object = imported.json(started, None, is_dry);
         object["file"] = file.display().to_string().into();

@@ -19,7 +19,7 @@ use galoo_import::{
     state::{StateInput, TableOptions},
 };
 use galoo_proto::{
-    ClusterVersion, Token,
+    Token,
     data::TransactRequest,
     limits::{BATCH_BYTES_MAX, MUTATIONS_MAX, TRANSACTION_PLAYERS_MAX},
     validate,
@@ -196,12 +196,6 @@ struct Loader<'a> {
 impl Loader<'_> {
     async fn connect(&self) -> Result<Client, Failure> {
         let client = self.args.connection.connect().await?;
-        // A node of an earlier release would ignore the option.
-        if self.args.skip_periodic_leaderboards
-            && ClusterVersion::from_number(client.topology().await?.cluster_version) < ClusterVersion::V4
-        {
-            return Err(refused("--skip-periodic-leaderboards needs cluster version 4; run `galoo cluster upgrade`"));
-        }
         client.create_game_if_missing(self.args.game()).await?;
         Ok(client)
     }

@@ -5,13 +5,17 @@ use std::path::{Path, PathBuf};
 use galoo_client::Client;
 use galoo_import::{
     counted,
-    input::{Input, InputError, Opener},
+    input::{Input, InputError},
 };
 use galoo_proto::admin::UndoImportRequest;
 use serde_json::{Value, json};
-use tonic::Code;
 
-use super::{ImportArgs, aliases, command::open, history::find_import, refused};
+use super::{
+    ImportArgs, aliases,
+    command::open,
+    history::{Start, find_import},
+    refused,
+};
 use crate::{Failure, output};
 
 const ALIASES_NOTE: &str = "the aliases that the import created stay";
@@ -32,8 +36,8 @@ pub(super) async fn run(args: &ImportArgs, files: &[PathBuf], is_single: bool) -
     let client = args.connection.connect().await?;
     let mut totals = Totals::default();
     for file in files {
-        let undone = match open(args, file).await {
-            Ok((input, opener)) => totals.undo(&client, args, file, input, opener).await,
+        let undone = match open(args, file) {
+            Ok(input) => totals.undo(&client, args, file, input).await,
             Err(InputError::Empty(_)) if !is_single => continue,
             Err(error) => Err(refused(error)),
         };
@@ -55,16 +59,9 @@ pub(super) async fn run(args: &ImportArgs, files: &[PathBuf], is_single: bool) -
 }
 
 impl Totals {
-    async fn undo(
-        &mut self,
-        client: &Client,
-        args: &ImportArgs,
-        file: &Path,
-        input: Input,
-        opener: Opener,
-    ) -> Result<(), Failure> {
+    async fn undo(&mut self, client: &Client, args: &ImportArgs, file: &Path, input: Input) -> Result<(), Failure> {
         let has_aliases = input.plan.derives_aliases();
-        let manifest = find_import(client, args.game(), input, opener).await?;
+        let manifest = find_import(client, args.game(), Start::of(&input)?).await?;
 
         let mut events = 0;
         if let Some(manifest) = &manifest {
@@ -114,9 +111,6 @@ impl Totals {
 }
 
 fn undo_failure(error: galoo_client::Error) -> Failure {
-    if matches!(error, galoo_client::Error::Status { code: Code::Unimplemented, .. }) {
-        return refused("the node's version cannot undo an import; upgrade the cluster");
-    }
     match Failure::from(error) {
         Failure::Unreachable(message) => Failure::Unreachable(format!("{message}; repeat the undo to complete it")),
         failure => failure,

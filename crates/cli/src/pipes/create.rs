@@ -203,7 +203,6 @@ impl NewSink {
             sink.filter = Some(EventFilter { event_types: self.event_types, ..EventFilter::default() });
         }
         if self.changes {
-            // A node of release 0.2.0 would create a sink of events. It reports no family as tracked.
             let families = self.pipe.connection.connect().await?.list_families(&self.pipe.game).await?;
             if families.iter().all(|family| family.changes_retention_ms == 0) {
                 return Err(Failure::Refused("the game has no tracked family; run `galoo family track`".to_owned()));
@@ -218,22 +217,6 @@ async fn create(args: PipeArgs, definition: Definition) -> Result<(), Failure> {
     let game = args.game.to_string();
     let name = args.name.clone();
     let client = args.connection.connect().await?;
-    // A node of release 0.2.0 would ignore headers and a template, so such a sink starts once the response has them.
-    let paused = has_custom_requests(&definition);
-    let mut pipe =
-        client.create_pipe(Pipe { game, name, definition: Some(definition), paused, ..Pipe::default() }).await?;
-    if paused {
-        if !pipe.definition.as_ref().is_some_and(has_custom_requests) {
-            client.drop_pipe(&pipe.game, pipe.kind(), &pipe.name).await?;
-            return Err(Failure::Refused("this node's release has no webhook headers or templates".to_owned()));
-        }
-        pipe = client.set_pipe_paused(&pipe.game, pipe.kind(), &pipe.name, false).await?;
-    }
+    let pipe = client.create_pipe(Pipe { game, name, definition: Some(definition), ..Pipe::default() }).await?;
     args.report("created", pipe.kind(), &listing::object(&pipe))
-}
-
-/// Returns whether a definition is that of a webhook sink with headers or a body template.
-fn has_custom_requests(definition: &Definition) -> bool {
-    let Definition::Sink(Sink { destination: Some(Destination::Webhook(hook)), .. }) = definition else { return false };
-    !hook.headers.is_empty() || !hook.body.is_empty()
 }

@@ -56,11 +56,7 @@ impl Target {
     /// Asks the node for its Postgres address over gRPC.
     async fn find(connection: &Connection, login: Option<&Login>) -> Result<Self, Failure> {
         let client = connection.connect_as(login).await?;
-        let mut pg_addr = client.topology().await?.pg_addr;
-        if pg_addr.is_empty() {
-            // An older node reports the address only in its status, which a secure node shows only to operators.
-            pg_addr = client.status().await?.pg_addr;
-        }
+        let pg_addr = client.topology().await?.pg_addr;
         let pg =
             pg_addr.parse().with_context(|| format!("the node reported an invalid Postgres address {pg_addr:?}"))?;
         Ok(Self::reported(pg, &connection.addr))

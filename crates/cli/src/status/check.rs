@@ -49,9 +49,6 @@ pub(super) async fn run(connection: &Connection) -> Result<(), Failure> {
     };
     let (state, summary) = match tokio::time::timeout(CHECK_TIMEOUT, checked).await {
         Ok(Ok(findings)) => summarize(findings),
-        Ok(Err(Error::Status { code: tonic::Code::Unimplemented, .. })) => {
-            (State::Unknown, format!("the node at {addr} is too old to report its readiness; upgrade it"))
-        }
         Ok(Err(error)) if error.is_retryable() => (State::Critical, error.to_string()),
         Ok(Err(error)) => (State::Unknown, Failure::from(error).to_string()),
         Err(_) => (State::Critical, format!("no response from {addr} within {CHECK_TIMEOUT:?}")),

@@ -1,7 +1,6 @@
 //! The limits on the number of shards.
 
 use galoo_proto::{
-    ClusterVersion,
     limits::{CLUSTER_SHARDS_MAX, SHARDS_MAX},
     meta::NodeState,
 };
@@ -14,7 +13,7 @@ impl MetaState {
     /// The balancer spreads replicas evenly, so the limit of a node applies to the average of the active nodes. Before
     /// cluster version 3 it applies to the cluster, because all replicas of the meta group must decide alike.
     pub(super) fn shards_max(&self, replicas: usize) -> usize {
-        if self.cluster_version() < ClusterVersion::V3 {
+        if self.cluster_version().number() < 3 {
             return SHARDS_MAX;
         }
         let nodes = self.nodes().filter(|node| node.state() == NodeState::NodeActive).count();
@@ -34,12 +33,17 @@ mod tests {
     fn the_shard_limit_grows_with_the_active_nodes() {
         let limit = |cluster_version, nodes: u64, replicas| {
             let nodes = (1..=nodes).map(|id| (NodeId(id), NodeRecord { id, ..NodeRecord::default() })).collect();
-            MetaState { cluster_version, nodes, ..MetaState::default() }.shards_max(replicas)
+            MetaState {
+                cluster_version: galoo_proto::ClusterVersion::from_number(cluster_version),
+                nodes,
+                ..MetaState::default()
+            }
+            .shards_max(replicas)
         };
-        assert_eq!(limit(ClusterVersion::V2, 15, 3), SHARDS_MAX);
-        assert_eq!(limit(ClusterVersion::V3, 1, 1), SHARDS_MAX);
-        assert_eq!(limit(ClusterVersion::V3, 3, 3), SHARDS_MAX);
-        assert_eq!(limit(ClusterVersion::V3, 15, 3), 5 * SHARDS_MAX);
-        assert_eq!(limit(ClusterVersion::V3, 100, 3), CLUSTER_SHARDS_MAX);
+        assert_eq!(limit(2, 15, 3), SHARDS_MAX);
+        assert_eq!(limit(3, 1, 1), SHARDS_MAX);
+        assert_eq!(limit(3, 3, 3), SHARDS_MAX);
+        assert_eq!(limit(3, 15, 3), 5 * SHARDS_MAX);
+        assert_eq!(limit(3, 100, 3), CLUSTER_SHARDS_MAX);
     }
 }

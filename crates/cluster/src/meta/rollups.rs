@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use galoo_proto::{
-    ClusterVersion, GameId, RollupId,
+    GameId, RollupId,
     command::{self, command::Body as ShardBody},
     limits::{ROLLUP_VERSIONS_MAX, ROLLUPS_MAX},
     meta::{CreateRollup, DropRollup, EndRollup, MetaOutcome, RollupRecord, meta_outcome, rejection::Reason},
@@ -94,7 +94,7 @@ impl MetaState {
         let versions = self.rollups(game).count();
         let names = self.rollups(game).map(|version| &version.name).collect::<BTreeSet<_>>().len();
         // In a game with retention, every rebuild leaves an earlier version of each rollup.
-        let versions_max = if self.cluster_version() >= ClusterVersion::V3 { ROLLUP_VERSIONS_MAX } else { ROLLUPS_MAX };
+        let versions_max = if self.cluster_version().number() >= 3 { ROLLUP_VERSIONS_MAX } else { ROLLUPS_MAX };
         if versions >= versions_max {
             return Some((versions_max, versions));
         }

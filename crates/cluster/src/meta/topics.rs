@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use galoo_proto::{
-    ClusterVersion, Hlc, NodeId,
+    Hlc, NodeId,
     meta::{MetaOutcome, meta_outcome, rejection::Reason},
     pipes::{AlterTopicRequest, Broker, DropPipeRequest, Pipe, SetPipePausedRequest, Topic},
     topic::{CLUSTER_PARTITIONS_MAX, GAME_PIPES_MAX, PIPES_MAX, TOPICS_MAX},
@@ -121,7 +121,7 @@ impl MetaState {
         let Some(existing) = self.topic(&alter.name) else { return refused(Reason::TopicUnknown, 0, 0) };
         let mut altered = Topic::clone(existing).with(&alter.settings.unwrap_or_default());
         if altered.partitions != existing.partitions {
-            if altered.partitions < existing.partitions || self.cluster_version() < ClusterVersion::V3 {
+            if altered.partitions < existing.partitions || self.cluster_version().number() < 3 {
                 return refused(Reason::PartitionsFixed, 0, existing.partitions.into());
             }
             let others = self.partition_count() - u64::from(existing.partitions);
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn partitions_only_grow_and_stay_within_the_limit() {
-        let mut state = MetaState { cluster_version: ClusterVersion::V3, ..MetaState::default() };
+        let mut state = MetaState { cluster_version: galoo_proto::ClusterVersion::NEWEST, ..MetaState::default() };
         state.create_topic(Topic { partitions: 9_990, ..Topic::named("large") }, Hlc(1));
         state.create_topic(Topic { partitions: 2, ..Topic::named("t") }, Hlc(2));
         let mut grow = |count| {

@@ -25,7 +25,7 @@ impl MetaState {
     /// Returns the record of a cluster at `version`. Version 1 has none, as on the nodes that predate versions.
     pub fn version_record(version: ClusterVersion) -> Option<RecordChange> {
         let record = VersionRecord { version: version.number() };
-        (version > ClusterVersion::V1).then(|| (VERSION.to_vec(), Some(record.encode_to_vec())))
+        (version > ClusterVersion::default()).then(|| (VERSION.to_vec(), Some(record.encode_to_vec())))
     }
 
     /// Raises the version if `checked` lists every member. A node may have joined since the proposer checked them.
@@ -66,10 +66,10 @@ mod tests {
         let (mut state, mut apply) = of_one_node();
         assert_eq!(reason(&apply(&mut state, admit(7, 0))), None, "version 1 admits a node without a version");
         assert_eq!(reason(&apply(&mut state, raise(2, &[1]))), Some(Reason::NodeUnchecked));
-        assert_eq!(state.cluster_version(), ClusterVersion::V1);
+        assert_eq!(state.cluster_version().number(), 1);
         assert_eq!(reason(&apply(&mut state, raise(2, &[1, 2]))), None);
         assert_eq!(reason(&apply(&mut state, raise(1, &[1, 2]))), None);
-        assert_eq!(state.cluster_version(), ClusterVersion::V2, "the version never decreases");
+        assert_eq!(state.cluster_version().number(), 2, "the version never decreases");
         assert_eq!(reason(&apply(&mut state, admit(8, 0))), Some(Reason::NodeTooOld));
         assert_eq!(reason(&apply(&mut state, admit(8, 2))), None);
     }

@@ -14,8 +14,7 @@ pub const PAUSE_MS_MAX: u64 = 2_000;
 pub enum PauseScope {
     /// The commits of transactions across shards.
     Commits,
-    /// All commands but the resolution of transactions, which the reader waits for. Readers request it only before
-    /// cluster version 3.
+    /// All commands but the resolution of transactions, which the reader waits for.
     All,
 }
 
@@ -75,14 +74,11 @@ impl<T> WritePauses<T> {
         applies.then_some(&mut paused.deferred)
     }
 
-    /// Ends one reader's pause and returns the groups that it still held. Call [`Self::take_resumed`] next.
-    pub fn resume(&mut self, pause: u64) -> Vec<GroupId> {
-        let release = |(group, paused): (&GroupId, &mut PausedGroup<T>)| {
-            let index = paused.pauses.iter().position(|(other, _)| *other == pause)?;
-            paused.pauses.swap_remove(index);
-            Some(*group)
-        };
-        self.groups.iter_mut().filter_map(release).collect()
+    /// Ends one reader's pause. Call [`Self::take_resumed`] next.
+    pub fn resume(&mut self, pause: u64) {
+        for paused in self.groups.values_mut() {
+            paused.pauses.retain(|(other, _)| *other != pause);
+        }
     }
 
     /// Removes the groups whose pauses have all ended or expired. Returns their deferred commands in arrival order.
@@ -106,8 +102,10 @@ mod tests {
         pauses.pause(A, 2, PauseScope::All, 10, 100);
         pauses.deferred(A, || Some(PauseScope::All)).expect("is paused").extend(["first", "second"]);
         assert!(pauses.deferred(B, || Some(PauseScope::All)).is_none());
-        assert_eq!((pauses.resume(1), pauses.take_resumed(20)), (vec![A], vec![]));
-        assert_eq!((pauses.resume(2), pauses.take_resumed(30)), (vec![A], vec![(A, vec!["first", "second"])]));
+        pauses.resume(1);
+        assert_eq!(pauses.take_resumed(20), []);
+        pauses.resume(2);
+        assert_eq!(pauses.take_resumed(30), [(A, vec!["first", "second"])]);
         assert!(pauses.deferred(A, || Some(PauseScope::All)).is_none());
     }
 
@@ -128,7 +126,6 @@ mod tests {
         let mut pauses = WritePauses::<()>::default();
         assert_eq!([0, 50, 99].map(|now_ms| pauses.pause(A, now_ms + 1, PauseScope::All, now_ms, 100)), [100; 3]);
         assert_eq!(pauses.take_resumed(100).len(), 1);
-        assert_eq!(pauses.resume(100), [], "the reader learns that its pause expired");
         assert_eq!(pauses.pause(A, 1, PauseScope::All, 200, u64::MAX), 200 + PAUSE_MS_MAX);
     }
 }

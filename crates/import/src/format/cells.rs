@@ -14,7 +14,6 @@ use crate::{
     names::{self, loose},
     plan::SERIALS,
     repair::is_non_finite,
-    revision::Revision,
     time_format::TimeFormat,
     timestamp::TimeUnit,
 };
@@ -149,7 +148,7 @@ impl<'a> Sampled<'a> {
     /// Judges a column by its first cells.
     pub fn of(name: &str, cells: &[&'a str]) -> Self {
         let trimmed_cells: Vec<&str> = cells.iter().map(|cell| trimmed(cell)).collect();
-        if Column::new(name.to_owned(), &trimmed_cells, Revision::Current).kind == Type::Text {
+        if Column::new(name.to_owned(), &trimmed_cells).kind == Type::Text {
             return Self::Text;
         }
         let is_json = |cell: &str| {
@@ -175,7 +174,7 @@ pub(super) struct Column {
 
 impl Column {
     /// Chooses the column's type from a sample of its cells.
-    pub(super) fn new(name: String, cells: &[&str], revision: Revision) -> Self {
+    pub(super) fn new(name: String, cells: &[&str]) -> Self {
         let is_value = |cell: &&str| !NULLS.contains(cell) && !is_placeholder(cell) && !is_non_finite(cell);
         let values: Vec<&str> = cells.iter().copied().filter(is_value).collect();
         let is_most = |test: &dyn Fn(&str) -> bool| values.iter().filter(|cell| test(cell)).count() * 2 > values.len();
@@ -183,8 +182,7 @@ impl Column {
         let is_text = names::tier(Role::Type, &name).is_some()
             || names::is_text_column(&name)
             || values.iter().any(|cell| is_code(cell) || (is_id && (!is_number(cell) || is_dotted_id(cell))));
-        let has_letters = revision >= Revision::Release3
-            && values.iter().all(|cell| letter_boolean(cell).is_some())
+        let has_letters = values.iter().all(|cell| letter_boolean(cell).is_some())
             && names::tier(Role::Player, &name).is_none()
             && !["gender", "sex"].iter().any(|ending| loose(&name).ends_with(ending));
         let kind = match () {

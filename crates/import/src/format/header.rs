@@ -20,7 +20,6 @@ use crate::{
     mapping::shown,
     names,
     plan::{PlanOptions, TimeRule},
-    revision::Revision,
     time_format::TimeFormat,
 };
 
@@ -91,7 +90,7 @@ impl Table {
                 }
             }
         }
-        let implied = snowplow::header(text).filter(|_| plan.revision >= Revision::Release3);
+        let implied = snowplow::header(text);
         let best = implied.as_ref().map(|header| ((true, 0, 0), b'\t', 0, header.len())).or(best);
         let Some(((is_header, ..), delimiter, header_line, width)) = best else {
             let first = shown(text.trim_start().lines().next().unwrap_or_default());
@@ -108,12 +107,7 @@ impl Table {
             ));
         }
         let count = HEADER_ROWS_MAX + SAMPLE_LINES_MAX;
-        let mut rows = match plan.revision {
-            Revision::Release3 | Revision::Current => {
-                rows(BufReader::new(Requoted::new(text.as_bytes(), delimiter, width)), delimiter, count)
-            }
-            Revision::Release2 => rows(text.as_bytes(), delimiter, count),
-        };
+        let mut rows = rows(BufReader::new(Requoted::new(text.as_bytes(), delimiter, width)), delimiter, count);
         if !is_whole && rows.last().is_some_and(|(line, _)| *line > header_line) {
             rows.pop();
         }
@@ -130,7 +124,7 @@ impl Table {
 
         let (names, warnings) = column_names(&header);
         let mut columns: Vec<Column> =
-            names.into_iter().zip(&samples).map(|(name, cells)| Column::new(name, cells, plan.revision)).collect();
+            names.into_iter().zip(&samples).map(|(name, cells)| Column::new(name, cells)).collect();
         let marks: HashSet<DecimalMark> = columns.iter().filter_map(Column::mark).collect();
         let usual = marks.iter().next().copied().filter(|_| marks.len() == 1);
         for (column, cells) in columns.iter_mut().zip(&samples) {

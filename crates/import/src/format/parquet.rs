@@ -30,7 +30,6 @@ use parquet::{
 };
 
 use crate::{
-    revision::Revision,
     runs::Records,
     source::{LINE_BYTES_MAX, LINE_HEAD_BYTES, Line, Source, SourceError},
 };
@@ -42,7 +41,6 @@ const BATCH_ROWS: usize = 256;
 pub(super) struct Rows {
     name: String,
     batches: ParquetRecordBatchReader,
-    revision: Revision,
     /// For each leaf column of the file, whether it holds UUIDs.
     uuids: Vec<bool>,
     rows: std::vec::IntoIter<Vec<u8>>,
@@ -64,7 +62,7 @@ fn guarded<T, E: Display>(name: &str, step: impl FnOnce() -> Result<T, E>) -> Re
 }
 
 impl Rows {
-    pub(super) fn open(mut source: Source, revision: Revision) -> Result<Self, SourceError> {
+    pub(super) fn open(mut source: Source) -> Result<Self, SourceError> {
         let name = source.name().to_owned();
         let copied = tempfile::tempfile().and_then(|mut file| io::copy(&mut source, &mut file).map(|_| file));
         let file = copied.map_err(|error| SourceError::Format {
@@ -79,7 +77,7 @@ impl Rows {
             let uuids: Vec<bool> =
                 leaves.iter().map(|leaf| matches!(leaf.logical_type_ref(), Some(LogicalType::Uuid))).collect();
             let int96: Vec<bool> = leaves.iter().map(|leaf| leaf.physical_type() == PhysicalType::INT96).collect();
-            if revision >= Revision::Release3 && int96.contains(&true) {
+            if int96.contains(&true) {
                 let mut int96 = int96.into_iter();
                 let fields: Vec<FieldRef> =
                     metadata.schema().fields().iter().map(|field| in_microseconds(field, &mut int96)).collect();
@@ -89,7 +87,7 @@ impl Rows {
             let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
             Ok((builder.with_batch_size(BATCH_ROWS).build()?, uuids))
         })?;
-        Ok(Self { name, batches, revision, uuids, rows: Vec::new().into_iter(), row: Vec::new(), number: 0 })
+        Ok(Self { name, batches, uuids, rows: Vec::new().into_iter(), row: Vec::new(), number: 0 })
     }
 }
 
@@ -127,8 +125,7 @@ fn next_rows(batches: &mut ParquetRecordBatchReader, overrides: Overrides) -> Re
 impl Records for Rows {
     fn next_record(&mut self) -> Result<Option<(u64, Line<'_>)>, SourceError> {
         if self.rows.len() == 0 {
-            let overrides =
-                Overrides { revision: self.revision, uuids: self.uuids.clone(), leaves: AtomicUsize::new(0) };
+            let overrides = Overrides { uuids: self.uuids.clone(), leaves: AtomicUsize::new(0) };
             self.rows = guarded(&self.name, || next_rows(&mut self.batches, overrides))?.into_iter();
         }
         let Some(row) = self.rows.next() else { return Ok(None) };
@@ -144,7 +141,6 @@ impl Records for Rows {
 /// Writes NaN as `NaN`, so that the mapper counts it, and text that was stored as binary as text. Encodes one batch.
 #[derive(Debug)]
 struct Overrides {
-    revision: Revision,
     uuids: Vec<bool>,
     /// The number of leaf columns that have an encoder. Encoders are created depth-first, in the order of `uuids`.
     leaves: AtomicUsize,
@@ -222,7 +218,7 @@ impl EncoderFactory for Overrides {
                 let entries = Entries { offsets: map.value_offsets(), keys, values };
                 return Ok(Some(NullableEncoder::new(Box::new(entries), array.nulls().cloned())));
             }
-            DataType::FixedSizeBinary(_) if self.revision >= Revision::Release3 => {
+            DataType::FixedSizeBinary(_) => {
                 Box::new(move |index| quoted(fixed_text(array.as_fixed_size_binary().value(index), is_uuid)))
             }
             DataType::Float32 => Box::new(|index| format!("{:?}", array.as_primitive::<Float32Type>().value(index))),

@@ -8,7 +8,6 @@ use crate::{
     fields::{FieldPath, Found},
     json::{Kind, Value},
     mapping::{shown, time_text},
-    revision::Revision,
     sample::Sample,
     time_format::TimeFormat,
     timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption},
@@ -47,10 +46,10 @@ impl TimeRule {
         TimeUnit::of_magnitude(TimeUnit::Milliseconds.milliseconds(text)?)
     }
 
-    /// Like [`TimeRule::magnitude`], but the revisions since 0.3.0 tell the units of Windows from nanoseconds.
-    pub(crate) fn magnitude_in(revision: Revision, text: &str) -> Option<TimeUnit> {
+    /// Like [`TimeRule::magnitude`], but also tells the units of Windows from nanoseconds.
+    pub(crate) fn any_magnitude(text: &str) -> Option<TimeUnit> {
         match Self::magnitude(text)? {
-            unit @ TimeUnit::Nanoseconds if revision >= Revision::Release3 => TimeUnit::of_windows(text).or(Some(unit)),
+            unit @ TimeUnit::Nanoseconds => TimeUnit::of_windows(text).or(Some(unit)),
             unit => Some(unit),
         }
     }
@@ -116,7 +115,7 @@ pub(super) fn choose(
     let (field, values) = (chain.name(), chain.values(planner.sample));
     let texts: Vec<_> = values.iter().filter_map(|found| time_text(found.value())).collect();
     let is_most = |count: usize| count * 2 > texts.len();
-    let magnitudes: Vec<_> = texts.iter().map(|text| TimeRule::magnitude_in(planner.options.revision, text)).collect();
+    let magnitudes: Vec<_> = texts.iter().map(|text| TimeRule::any_magnitude(text)).collect();
     let usual = TimeUnit::ALL
         .into_iter()
         .find(|unit| is_most(magnitudes.iter().filter(|magnitude| **magnitude == Some(*unit)).count()));

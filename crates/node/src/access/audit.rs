@@ -15,9 +15,7 @@ use std::{
 };
 
 use galoo_auth::{ApiKeyHash, SIGNATURE_DIGITS};
-use galoo_proto::{
-    ClusterVersion, Seq, Token, access::PLAYER_TOKEN_PREFIX, data::AppendRequest, topic::SYSTEM_GAME, value::Event,
-};
+use galoo_proto::{Seq, Token, access::PLAYER_TOKEN_PREFIX, data::AppendRequest, topic::SYSTEM_GAME, value::Event};
 use galoo_storage::{
     engine::Direction,
     scan::{Column, EventFilter},
@@ -208,8 +206,6 @@ impl Access {
         let entry = AuditEntry { node: self.local.identity().node().0, ..entry };
         let AuditEntry { principal, protocol, address, action, game, detail, outcome, .. } = &entry;
         info!(target: "audit", principal, protocol, address, action, game, detail, outcome, "audit");
-        // A cluster of version 1 has no system game, so the log line is the only record.
-        self.local.require_version(ClusterVersion::V2, "the audit log").ok()?;
         let event = event(&entry, self.clock.cluster_time_ms().cast_signed());
         let (stored, waiting) = oneshot::channel();
         self.audit.sender.try_send((event, stored)).map(|()| waiting).map_err(|_| count_dropped()).ok()

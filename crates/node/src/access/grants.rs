@@ -5,7 +5,7 @@ use std::sync::Arc;
 use galoo_auth::USER_NAME_BYTES_MAX;
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, ShardId,
+    ShardId,
     access::{
         AccessRecord, ChangeAccessRequest, Grant, Subject, change_access_request::Change, grant::Target, subject::Kind,
     },
@@ -49,10 +49,6 @@ impl Access {
                     game.clone_from(name);
                 }
             }
-        }
-        self.local.require_version(ClusterVersion::V2, "a role or a rate limit")?;
-        if let Some(Change::Grant(grant)) = &request.change {
-            self.local.require_version(grant.role().cluster_version(), &format!("the {} role", grant.role().name()))?;
         }
         if let (Kind::Key, Some(Change::Grant(grant))) = (subject.kind(), &request.change)
             && !matches!(grant.target, Some(Target::Topics(_)))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use galoo_auth::ApiKeyHash;
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, ShardId,
+    ShardId,
     admin::{ApiKey, CreateApiKeyRequest, CreateApiKeyResponse},
     limits::{DESCRIPTION_BYTES_MAX, DISPLAY_NAME_BYTES_MAX, GAME_API_KEYS_MAX},
     meta::{ApiKeyRecord, ApiKeyScope, ChangeApiKey, MetaOutcome, meta_command::Body, meta_outcome, rejection::Reason},
@@ -78,9 +78,6 @@ impl Catalog {
         } else if !game.is_empty() {
             return Err(NodeError::InvalidRequest(format!("a key with the {} scope has no game", kind.name())));
         }
-        self.local.require_version(ClusterVersion::V2, "an API key")?;
-        // An older node would take an unknown scope for the default one, which may append.
-        self.local.require_version(kind.cluster_version(), &format!("the {} scope", kind.name()))?;
         let (secret, hash) = ApiKeyHash::generate();
         let is_for_signing = kind == ApiKeyScope::Kinesis;
         let record = ApiKeyRecord {
@@ -138,7 +135,6 @@ impl Catalog {
         if id.len() > ID_BYTES {
             return Err(Invalid::TooLong { field: "key id", bytes: id.len(), bytes_max: ID_BYTES }.into());
         }
-        self.local.require_version(ClusterVersion::V2, "an API key")?;
         let change = ChangeApiKey { game: game.to_owned(), id: id.to_owned(), enabled };
         let record = record_of(game, id, self.dispatcher.propose_meta(Body::ChangeApiKey(change)).await?)?;
         // The change is committed, so a lagging local replica is no reason to report a failure.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, ShardId,
+    ShardId,
     limits::PLAYER_PATH_BYTES_MAX,
     meta::{Application, SetApplication, meta_command::Body, meta_outcome},
     validate::{self, Invalid},
@@ -37,7 +37,6 @@ impl Catalog {
         application: Application,
     ) -> Result<(String, Application), NodeError> {
         check(&application)?;
-        self.local.require_version(ClusterVersion::V2, "an application")?;
         let game = format!("app_{:016x}", rand::random::<u64>());
         self.create_game(&game, 0, 0, 0).await?;
         let application = self.register_application(&game, application).await?;
@@ -65,7 +64,6 @@ impl Catalog {
         application: Option<Application>,
     ) -> Result<Option<Application>, NodeError> {
         validate::game_name(game)?;
-        self.local.require_version(ClusterVersion::V2, "an application")?;
         let set = SetApplication { game: game.to_owned(), application };
         match self.dispatcher.propose_meta(Body::SetApplication(set)).await?.result {
             Some(meta_outcome::Result::Game(record)) => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, ShardId,
+    ShardId,
     document::{self, CLUSTER_BYTES_MAX, GAME_BYTES_MAX, GAME_DOCUMENTS_MAX},
     meta::{
         ChangeDocument, Document, change_document::Change, document_outcome::Status, meta_command::Body, meta_outcome,
@@ -65,7 +65,6 @@ impl Catalog {
         expected_version: u64,
     ) -> Result<DocumentChange, NodeError> {
         let (_, game_id) = self.read_latest_meta(game).await?;
-        self.local.require_version(ClusterVersion::V3, "storing a dashboard or a saved query")?;
         let command = ChangeDocument { game: game_id.0, change: Some(change), expected_version };
         let outcome = match self.dispatcher.propose_meta(Body::ChangeDocument(command)).await?.result {
             Some(meta_outcome::Result::Document(outcome)) => outcome,

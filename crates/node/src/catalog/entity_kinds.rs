@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId,
+    GameId, ShardId,
     command::{AttributeColumns, command::Body},
     entity,
     limits::ENTITY_KINDS_MAX,
@@ -79,7 +79,6 @@ impl Catalog {
     ) -> Result<(EntityKind, bool), NodeError> {
         let kind = entity::checked(kind)?;
         let (meta, id) = self.read_latest_meta(game).await?;
-        self.local.require_version(ClusterVersion::V3, "an entity kind")?;
         let kinds = meta.game(game).map(|game| game.entity_kinds.as_slice()).unwrap_or_default();
         if kinds.contains(&kind) {
             return Ok((kind, false));
@@ -107,7 +106,6 @@ impl Catalog {
 
     /// Drops a kind. Its rows and events remain, and count as players again.
     pub async fn drop_entity_kind(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
-        self.local.require_version(ClusterVersion::V3, "an entity kind")?;
         let drop = DropEntityKind { game: game.to_owned(), name: name.to_owned() };
         let outcome = self.dispatcher.propose_meta(meta_command::Body::DropEntityKind(drop)).await?;
         // The outcome is final, so a lagging local replica is no reason to report a failure.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId,
+    GameId,
     command::{self, command::Body},
     meta::{DefineFamily, DropFamily, meta_command, meta_outcome, rejection::Reason},
     topic::SYSTEM_GAME,
@@ -53,11 +53,8 @@ impl Catalog {
         family: FamilyDefinition,
     ) -> Result<FamilyDefinition, NodeError> {
         validate::family(&family)?;
-        if family.changes_retention_ms > 0 {
-            self.local.require_version(ClusterVersion::V3, "tracking a family's changes")?;
-            if game == SYSTEM_GAME {
-                return Err(NodeError::InvalidRequest(format!("the families of game {game:?} cannot be tracked")));
-            }
+        if family.changes_retention_ms > 0 && game == SYSTEM_GAME {
+            return Err(NodeError::InvalidRequest(format!("the families of game {game:?} cannot be tracked")));
         }
         let name = family.name.clone();
         let define = DefineFamily { game: game.to_owned(), family: Some(family) };

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{StreamExt, TryStreamExt};
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId,
+    GameId, ShardId,
     admin::ConfigureGameRequest,
     command::{SetEventIdWindow, command},
     limits::{GAME_SHARDS_MAX, GROUP_SHARDS_MAX, RETENTION_DELAY_MS},
@@ -97,7 +97,6 @@ impl Catalog {
     pub async fn configure_game(self: &Arc<Self>, request: ConfigureGameRequest) -> Result<GameRecord, NodeError> {
         let ConfigureGameRequest { game: name, protected, leader_zone, delayed_retention_ms } = request;
         delayed_retention_ms.map_or(Ok(()), validate::events_retention)?;
-        self.local.require_version(ClusterVersion::V4, "protection, a leader zone or a delayed retention")?;
         if let Some(zone) = leader_zone.as_ref().filter(|zone| !zone.is_empty()) {
             // A mistyped zone would otherwise have no effect and no error.
             let (meta, _) = self.read_latest_meta(&name).await?;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use galoo_proto::{
-    ClusterVersion,
     meta::{GameRecord, SetHistoryRetention, meta_command::Body},
     validate,
 };
@@ -20,7 +19,6 @@ impl Catalog {
         retention_ms: u64,
     ) -> Result<GameRecord, NodeError> {
         validate::history_retention(retention_ms)?;
-        self.local.require_version(ClusterVersion::V2, "a game's history retention")?;
         // The meta group protects a game's own retention, but does not know the setting of the nodes.
         let has_default = |record: &GameRecord| record.protected && record.history_retention_ms == 0;
         if (1..self.local.config().compaction.history_ms).contains(&retention_ms)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use galoo_cluster::{META_GROUP, router::Router};
 use galoo_proto::{
-    ClusterVersion, ShardId,
+    ShardId,
     command::{AppendEvents, PropertyKinds, command, outcome},
     limits::EVENT_ID_WINDOW_MS_MAX,
     meta::{AlterGame, IngestPolicy, SetIngestPolicy, meta_command::Body, meta_outcome, rejection::Reason},
@@ -44,7 +44,6 @@ impl Catalog {
         game: &str,
         change: &(dyn Fn(&mut IngestPolicy) -> Result<(), NodeError> + Send + Sync),
     ) -> Result<(), NodeError> {
-        self.local.require_version(ClusterVersion::V3, "an event type, an ingest rule or an ingest setting")?;
         let deadline = Instant::now() + DEADLINE;
         while Instant::now() < deadline {
             let (meta, id) = self.read_latest_meta(game).await?;

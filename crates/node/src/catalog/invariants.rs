@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId,
+    GameId,
     command::command::Body,
     meta::{DropInvariant, SetInvariant, meta_command, meta_outcome, rejection::Reason},
     validate,
@@ -67,7 +67,6 @@ impl Catalog {
         name: &str,
         change: meta_command::Body,
     ) -> Result<(), NodeError> {
-        self.local.require_version(ClusterVersion::V2, "an invariant")?;
         let commands = |all: &Invariants| vec![Body::DeclareInvariants(all.clone())];
         self.commit_and_propagate(game, name, change, commands).await.map(drop)
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId,
+    GameId, ShardId,
     limits::LOOKUP_COMMIT_BYTES_MAX,
     meta::{ChangeLookupTables, LookupChange, LookupTable, meta_command, meta_outcome, rejection::Reason},
 };
@@ -24,11 +24,6 @@ impl Catalog {
         self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
     }
 
-    /// Fails if the cluster version has no lookup tables.
-    pub fn require_lookup_tables(&self) -> Result<(), NodeError> {
-        self.local.require_version(ClusterVersion::V2, "a lookup table")
-    }
-
     /// Creates, replaces and drops lookup tables atomically. Returns `false`, and changes nothing, if a table does not
     /// have its expected revision.
     pub async fn change_lookup_tables(
@@ -36,7 +31,6 @@ impl Catalog {
         game: &str,
         changes: Vec<LookupChange>,
     ) -> Result<bool, NodeError> {
-        self.require_lookup_tables()?;
         let names: Vec<String> = changes.iter().map(|change| change.name.clone()).collect();
         let command = ChangeLookupTables { game: game.to_owned(), changes };
         let bytes = command.encoded_len();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use galoo_auth::generate_signing_secret;
 use galoo_proto::{
-    ClusterVersion, GameId, Token,
+    GameId, Token,
     access::RevokePlayerTokensRequest,
     admin::ErasedPlace,
     meta::{ChangePlayerTokens, SigningSecret, change_player_tokens::Change, meta_command::Body, meta_outcome},
@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use crate::{Catalog, NodeError};
 
-const FEATURE: &str = "a player token";
 /// How long an erasure waits for each of its two requests to the meta group.
 const ERASURE_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -32,7 +31,6 @@ impl Catalog {
         // A third round needs a concurrent revocation of all tokens.
         loop {
             let (meta, id) = self.read_latest_meta(game).await?;
-            self.local.require_version(ClusterVersion::V3, FEATURE)?;
             if let Some(tokens) = meta.player_tokens(id)
                 && let Some(secret) = tokens.signing_secret(now_ms)
             {
@@ -56,7 +54,6 @@ impl Catalog {
             return Err(Invalid::Together { fields: "player_id and all" }.into());
         };
         let (_, id) = self.read_latest_meta(&game).await?;
-        self.local.require_version(ClusterVersion::V3, FEATURE)?;
         self.revoke_tokens(&game, id, change).await
     }
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
 use galoo_proto::{
-    ClusterVersion, GameId, NodeId,
+    GameId, NodeId,
     admin::{PropertyIndexStatus, SetPropertyIndexRequest, SetPropertyIndexResponse},
     meta::{SetPropertyIndex, meta_command},
     peer::{PropertyIndexProgressRequest, PropertyIndexProgressResponse},
@@ -38,7 +38,6 @@ impl Catalog {
             return Ok(false);
         }
 
-        self.local.require_version(ClusterVersion::V3, "an index on an event property")?;
         let set = SetPropertyIndex { game: game.to_owned(), property: property.to_owned(), indexed: is_indexed };
         self.change_properties(game, property, meta_command::Body::SetPropertyIndex(set)).await?;
         Ok(true)

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use galoo_proto::{
-    ClusterVersion, GameId,
+    GameId,
     meta::{GameRecord, PublishedRange, PublishedTable, RecordPublication, meta_command::Body},
 };
 
@@ -47,7 +47,7 @@ impl Catalog {
 
     /// Returns a game's record, or `None` if the game is unknown or holds are disabled.
     pub(crate) fn game_with_holds(&self, game: GameId) -> Option<GameRecord> {
-        if self.local.cluster_version() < ClusterVersion::V2 || self.local.config().iceberg_hold_max.is_zero() {
+        if self.local.config().iceberg_hold_max.is_zero() {
             return None;
         }
         let meta = self.local.meta();

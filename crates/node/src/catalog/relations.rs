@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use galoo_proto::{
-    ClusterVersion,
     limits::LOOKUP_COMMIT_BYTES_MAX,
     meta::{ChangeRelations, meta_command, meta_outcome, rejection::Reason},
 };
@@ -12,15 +11,9 @@ use prost::Message;
 use crate::{Catalog, NodeError};
 
 impl Catalog {
-    /// Fails if the cluster version lacks [`Self::change_relations`].
-    pub fn require_relation_changes(&self) -> Result<(), NodeError> {
-        self.local.require_version(ClusterVersion::V3, "a schema, a comment, RENAME or CASCADE")
-    }
-
     /// Applies all changes or none. Returns `false`, and changes nothing, if a table, a view or the namespace is not
     /// the expected one.
     pub async fn change_relations(self: &Arc<Self>, command: ChangeRelations) -> Result<bool, NodeError> {
-        self.require_relation_changes()?;
         let bytes = command.encoded_len();
         if bytes > LOOKUP_COMMIT_BYTES_MAX {
             return Err(NodeError::InvalidState(format!(

@@ -7,7 +7,7 @@ use std::{
 
 use galoo_cluster::placement::spread::{Candidates, REPLICAS_DEFAULT};
 use galoo_proto::{
-    ClusterVersion, NodeId,
+    NodeId,
     meta::{CreateGame, CreatePlacedGame, GameRecord, GroupNodes, SetGameReplicas, meta_command::Body},
     topic::SYSTEM_GAME,
     validate::Invalid,
@@ -55,7 +55,7 @@ impl Catalog {
         let candidates = Candidates::new(&meta, &unreachable);
         let replicas = create.replicas as usize;
         // The meta group reports a cluster with too few nodes.
-        if meta.cluster_version() < ClusterVersion::V3 || candidates.active().len() < replicas {
+        if candidates.active().len() < replicas {
             return Ok(Body::CreateGame(create));
         }
 
@@ -80,7 +80,6 @@ impl Catalog {
     ) -> Result<(GameRecord, Option<String>), NodeError> {
         check_replicas(replicas)?;
         let (meta, _) = self.read_latest_meta(name).await?;
-        self.local.require_version(ClusterVersion::V3, "changing a game's replicas")?;
         let unreachable = self.clock.unreachable_nodes();
         let candidates = Candidates::new(&meta, &unreachable);
         let (nodes, live) = (candidates.active().len(), candidates.live().len());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use galoo_auth::Verifier;
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, ShardId,
+    ShardId,
     meta::{DropUser, MetaOutcome, SetUser, UserRecord, meta_command, meta_outcome, rejection::Reason},
 };
 
@@ -27,14 +27,7 @@ impl Catalog {
     ) -> Result<(), NodeError> {
         let user = Some(UserRecord { name: name.to_owned(), verifier: verifier.to_string() });
         let without_roles = self.local.config().security.certificates().is_some();
-        if without_roles && self.local.meta().user(name).is_none() {
-            self.local.require_version(ClusterVersion::V2, "a new user in secure mode")?;
-        }
-        let set = SetUser {
-            user,
-            exists,
-            without_roles: without_roles && self.local.meta().cluster_version() >= ClusterVersion::V2,
-        };
+        let set = SetUser { user, exists, without_roles };
         let outcome = self.dispatcher.propose_meta(meta_command::Body::SetUser(set)).await?;
         self.user_changed(name, outcome).await
     }

@@ -19,7 +19,7 @@ use galoo_consensus::{
     log_store::{GroupRecord, LogStore},
 };
 use galoo_proto::{
-    ClusterVersion, Hlc, ShardId, Token,
+    Hlc, ShardId, Token,
     admin::ErasedPlace,
     backup::{BackupChange, BackupOutcome, CoordinatorReport, Erasure, backup_change::Change},
     backup_peer::{BackupPeerResponse, Close, ReadLog, ReadSnapshot, Replica, Survey},
@@ -86,7 +86,6 @@ impl Backups {
 
     /// Changes the meta group's record of backups.
     pub async fn change_backups(self: &Arc<Self>, change: Change) -> Result<BackupOutcome, NodeError> {
-        self.local.require_version(ClusterVersion::V2, "backups")?;
         match self.dispatcher.propose_meta(Body::ChangeBackups(BackupChange { change: Some(change) })).await?.result {
             Some(meta_outcome::Result::Backup(outcome)) if outcome.refusal.is_empty() => Ok(outcome),
             Some(meta_outcome::Result::Backup(outcome)) => Err(NodeError::InvalidState(outcome.refusal)),
@@ -97,13 +96,12 @@ impl Backups {
     /// Queues an applied erasure for the journals of all backup repositories. Returns its entry in the receipt, unless
     /// the cluster has no repository.
     pub(crate) async fn erase_in_backups(self: &Arc<Self>, game: &str, player: &str, hlc: u64) -> Option<ErasedPlace> {
-        // The local meta state may not know a new repository yet, so the meta group decides whether there is one.
-        self.local.require_version(ClusterVersion::V2, "backups").ok()?;
         let player_hash = ring::digest::digest(&ring::digest::SHA256, player.as_bytes()).as_ref().to_vec();
         // Every cluster creates its own system game, whose erasures still apply to that of a backup.
-        let has_root = game != galoo_proto::topic::SYSTEM_GAME && self.local.cluster_version() >= ClusterVersion::V4;
+        let has_root = game != galoo_proto::topic::SYSTEM_GAME;
         let root_game = self.local.meta().game(game).filter(|_| has_root).map_or(0, |record| record.root_game());
         let erasure = Erasure { game: game.to_owned(), token: Token::of(player).0, player_hash, hlc, root_game };
+        // The local meta state may not know a new repository yet, so the meta group decides whether there is one.
         let (done, incomplete) = match timeout(ERASURE_WAIT_MAX, self.change_backups(Change::Erasure(erasure))).await {
             Ok(Ok(outcome)) if outcome.repositories == 0 => return None,
             Ok(Ok(_)) => ("kept in existing backups; every restore erases the player again", false),
@@ -143,12 +141,7 @@ impl Backups {
     pub async fn report_log_ends(self: &Arc<Self>, log_query: Survey) -> Result<BackupPeerResponse, Status> {
         let groups =
             self.local.driver().roles().borrow().iter().filter(|(_, role)| role.leads).map(|(id, _)| id.0).collect();
-        let request = ReadIndexesRequest {
-            groups,
-            pause: log_query.pause,
-            pause_timeout_ms: log_query.pause_timeout_ms,
-            pauses_only_commits: false,
-        };
+        let request = ReadIndexesRequest { groups, ..Default::default() };
         let indexes = self.dispatcher.own_read_indexes(request).await.indexes;
         let indexes: BTreeMap<_, _> = indexes.into_iter().map(|found| (found.group, found.index)).collect();
         let mut replicas = Vec::new();
@@ -159,12 +152,12 @@ impl Backups {
                 replicas.push(Replica { group: group.0, read_index, final_index, destroyed: record.destroyed });
             }
         }
-        Ok(BackupPeerResponse { replicas, hlc: self.clock.now().0, ..Default::default() })
+        Ok(BackupPeerResponse { replicas, ..Default::default() })
     }
 
-    /// Ends a write pause, and timestamps all further commands above the given time.
+    /// Timestamps all further commands above the given time.
     pub fn close_for_backup(&self, close: Close) {
-        self.dispatcher.resume_writes(ResumeWritesRequest { pause: close.pause, closed_hlc: close.hlc });
+        self.dispatcher.resume_writes(ResumeWritesRequest { pause: 0, closed_hlc: close.hlc });
     }
 
     /// Reads committed entries from the local log. `through` must be committed.

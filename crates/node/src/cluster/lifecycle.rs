@@ -13,6 +13,7 @@ mod bootstrap;
 pub mod data_dir;
 mod join;
 pub(crate) mod lineage;
+pub(crate) mod old_peers;
 pub mod rejoin;
 mod restore;
 
@@ -109,7 +110,7 @@ impl NodeHandle {
         };
         if node_handle.identity().is_none() && node_handle.config.join.is_empty() {
             node_handle.write_first_records(&[node_handle.config.grpc.to_string()], ClusterVersion::NEWEST)?;
-            node_handle.write_identity(Identity::alone(new_cluster_id()).at_version(ClusterVersion::NEWEST))?;
+            node_handle.write_identity(Identity::alone(new_cluster_id(), ClusterVersion::NEWEST))?;
         }
         Ok(node_handle)
     }
@@ -237,9 +238,15 @@ impl NodeHandle {
     }
 
     fn not_started(&self) -> Status {
-        Status::unavailable(match &self.restored {
-            Some(marker) => format!("the node is waiting to rejoin under a new id, because {}", marker.reason),
-            None => "the node has not started yet".to_owned(),
+        let version = self.node.get().map(|node| node.local().cluster_version());
+        Status::unavailable(match (&self.restored, version) {
+            (Some(marker), _) => format!("the node is waiting to rejoin under a new id, because {}", marker.reason),
+            (None, Some(version)) if version < ClusterVersion::OLDEST => format!(
+                "the node is waiting for a quorum to raise the cluster version from {version} to {}; start this \
+                 release on the other nodes",
+                ClusterVersion::OLDEST
+            ),
+            (None, _) => "the node has not started yet".to_owned(),
         })
     }
 

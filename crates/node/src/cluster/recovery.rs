@@ -249,7 +249,7 @@ impl Recovery {
             fs::rename(built.join(name), out.join(name)).with_context(|| format!("cannot move {name} into place"))?;
         }
         let cluster_id = new_cluster_id();
-        out.set_identity(&Identity::alone(cluster_id.clone()).at_version(version))?;
+        out.set_identity(&Identity::alone(cluster_id.clone(), version))?;
         fs::remove_dir_all(&work.0).context("cannot delete the copies")?;
         out.sync()?;
         Ok(cluster_id)

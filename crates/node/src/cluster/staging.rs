@@ -22,7 +22,7 @@ use galoo_cluster::{
 };
 use galoo_consensus::{GroupId, log_store::LogStore};
 use galoo_proto::{
-    ClusterVersion, GameId, Keyspace, NodeId, ShardId, Token, TokenRange,
+    GameId, Keyspace, NodeId, ShardId, Token, TokenRange,
     command::{ForgetPlayer, command, outcome},
     meta::{
         ChangeLookupTables, CreateView, DropGame, GameRecord, LookupChange, MetaOutcome, PublishGames, ResumeRetention,
@@ -86,7 +86,6 @@ impl Staging {
     }
 
     async fn propose_idempotent(self: &Arc<Self>, body: Body) -> Result<MetaOutcome, NodeError> {
-        self.local.require_version(ClusterVersion::V2, "a restore")?;
         for _ in 1..ATTEMPTS_MAX {
             match self.dispatcher.propose_meta(body.clone()).await {
                 Err(NodeError::OutcomeUnknown { .. } | NodeError::Unavailable { .. } | NodeError::Busy { .. }) => {}

@@ -55,7 +55,7 @@ impl Dispatcher {
         command: &[u8],
     ) -> impl Future<Output = Result<ApplyOutcome, DriverError>> + use<> {
         let mut pauses = self.pauses.lock();
-        // Before cluster version 3, a backup also pauses the meta group, whose commands have another type.
+        // The meta group's commands have another type.
         let scope = || match Command::decode(command).ok().and_then(|command| command.body) {
             Some(body) if group != GroupId(META_GROUP) => PauseScope::of(&body),
             _ => Some(PauseScope::All),
@@ -130,12 +130,9 @@ impl Dispatcher {
     /// Ends a write pause.
     pub(crate) fn resume_writes(&self, request: ResumeWritesRequest) -> ResumeWritesResponse {
         let mut pauses = self.pauses.lock();
-        let closes = self.close_timestamps(Hlc(request.closed_hlc));
-        let paused = pauses.resume(request.pause);
+        self.close_timestamps(Hlc(request.closed_hlc));
+        pauses.resume(request.pause);
         self.propose_resumed(&mut pauses);
-        let led = paused
-            .into_iter()
-            .filter(|group| closes && self.local.driver().role(*group).is_some_and(|role| role.leads));
-        ResumeWritesResponse { groups: led.map(|group| group.0).collect() }
+        ResumeWritesResponse {}
     }
 }

@@ -11,12 +11,11 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_cluster::router::Game;
 use galoo_proto::{
-    ClusterVersion, GameId, Token, TokenRange,
+    GameId, Token, TokenRange,
     command::{command::Body, outcome, rejection::Reason},
     job::{
         ChangeJob, Counts, Job, Phase, Program, Row, State, Verdict,
         change_job::{Decide, Step, Store, Transition},
-        column::Attribute,
         truncated,
     },
 };
@@ -117,9 +116,6 @@ impl GameJobs {
         after_hlc: u64,
         step: &(dyn Fn(TokenRange) -> Step + Sync),
     ) -> Result<(TokenRange, bool), NodeError> {
-        // An older replica cannot apply any step, not even the one that abandons a job whose creation was refused.
-        self.writes.local.require_version(ClusterVersion::V3, "changing player state in SQL")?;
-
         let command = |range: TokenRange| {
             let step = Some(step(range));
             Some(Body::ChangeJob(ChangeJob { range_start: range.start, range_end: range.end, job, after_hlc, step }))
@@ -251,12 +247,6 @@ impl GameJobs {
 
     /// Ends the selection and lets the job run, if it is still selecting. `stored_hlc` comes from [`Self::counts`].
     pub async fn start(&self, job: u64, program: &Program, stored_hlc: u64) -> Result<(), NodeError> {
-        if program.skips_periodic_leaderboards {
-            self.writes.local.require_version(ClusterVersion::V4, "skipping periodic leaderboards")?;
-        }
-        if program.columns.iter().any(|column| column.attribute() != Attribute::Value) {
-            self.writes.local.require_version(ClusterVersion::V4, "using the kind or the expiry of cells in a job")?;
-        }
         let program = program.encode_to_vec();
         let transition =
             Transition { from: State::Selecting.into(), to: State::Running.into(), program, error: String::new() };

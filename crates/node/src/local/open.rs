@@ -15,7 +15,7 @@ use galoo_consensus::{
     members::Members,
     raft_loop::Timing,
 };
-use galoo_proto::{Keyspace, NodeId, ShardId};
+use galoo_proto::{ClusterVersion, Keyspace, NodeId, ShardId};
 use galoo_storage::shard::keyspace_of_child;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -26,7 +26,7 @@ use crate::{
         replication::{Driver, Options, SnapshotRegistry, StateEvent, Store, transfer},
     },
     config::Memory,
-    lifecycle::data_dir::Identity,
+    lifecycle::{data_dir::Identity, old_peers},
     node::KEYSPACES_PER_GROUP,
     runtime::{
         query_limit::QueryLimit,
@@ -75,6 +75,13 @@ impl LocalNode {
             None => location::own_addr(&meta.borrow(), me, config.grpc).await,
         };
         let nodes = location::addrs(&meta.borrow());
+        // Up to here, the node has written nothing that would keep the release of its data from starting again.
+        if identity.version() < ClusterVersion::OLDEST {
+            let state = meta.borrow().clone();
+            let others = nodes.iter().chain(&found).filter(|(node, _)| *node != me && !state.was_removed(*node));
+            let addrs: Vec<String> = others.map(|(_, addr)| addr.clone()).collect();
+            old_peers::check_members(addrs, &identity.cluster_id, &config.security).await?;
+        }
         let lineage = node_handle.begin_run(&identity, &log, nodes).await?;
         let security = config.security.clone();
         let supervisor = node_handle.supervisor();

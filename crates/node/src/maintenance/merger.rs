@@ -424,7 +424,7 @@ impl MergeContext<'_> {
             count -= 1;
         }
         // A manual compaction also converts the local segments of an older format.
-        let version = self.node.local.segment_layout().version;
+        let version = galoo_storage::segment::FORMAT_VERSION;
         let is_old =
             |segment: &record::Segment| segment.rows > 0 && segment.version < version && !self.is_cold(segment);
         let old = || segments.iter().position(is_old).filter(|_| mode == MergeMode::Always).map(|at| at..at + 1);

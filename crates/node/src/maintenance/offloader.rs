@@ -42,18 +42,12 @@ fn is_due(after: Duration, events_age: Duration, file_age: Duration, may_wait: b
 /// Runs the offloader until `stopped` becomes true. Returns at once without cold storage.
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let Some(after) = node.local.config().cold.as_ref().map(|cold| cold.after) else { return };
-    if let Err(refusal) = node.local.require_version(node.local.config().object_version(), "cold storage") {
-        warn!(%refusal, "segments stay on the local disk");
-    }
     let stopping = stopped.clone();
     let offload_loop = async {
         let mut scheduler = node.local.new_scheduler(ROUND);
         let mut delay = ROUND;
         loop {
             sleep(delay).await;
-            if !node.maintenance.may_offload() {
-                continue;
-            }
             let mut last_failure = None;
             for (shard, _) in node.local.take_due_shards(&mut scheduler) {
                 match visit(&node, shard, after, &stopping).await {
@@ -132,12 +126,6 @@ fn choose(node: &Components, shard: ShardId, after: Duration) -> anyhow::Result<
 }
 
 impl Maintenance {
-    /// Returns whether segments may move. The data directory must have the version that older binaries refuse, because
-    /// they would delete the markers.
-    fn may_offload(&self) -> bool {
-        self.local.cold().is_some() && self.local.recorded_version() >= self.local.config().object_version()
-    }
-
     fn events_age(&self, segment: &record::Segment) -> Duration {
         Duration::from_millis(self.clock.cluster_time_ms().saturating_sub(segment.time_max_ms.max(0).cast_unsigned()))
     }
@@ -157,7 +145,7 @@ impl Maintenance {
         segment: record::Segment,
         is_committed: bool,
     ) {
-        if self.may_offload()
+        if self.local.cold().is_some()
             && segment.rows > 0
             && let Err(failure) = self.offload_segment(shard, keyspace, segment, is_committed).await
         {

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use galoo_proto::{
-    ClusterVersion, GameId, ShardId,
+    GameId, ShardId,
     command::{Recount, command::Body},
     value::ValueKind,
 };
@@ -29,8 +29,6 @@ components!(local: LocalNode, reads: Reads, dispatcher: Dispatcher);
 const PAUSE_FACTOR: u32 = 100;
 /// The longest such pause.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
-/// Interval between checks of the cluster version, whose change is no change of a shard.
-const UPGRADE_POLL: Duration = Duration::from_secs(60);
 
 /// The parts of a shard's state whose change can give a pass something to do.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -121,9 +119,6 @@ impl ShardWorker for Components {
     async fn visit(&self, view: View, progress: &mut Progress) -> Result<NextVisit, NodeError> {
         if progress.work.is_none() && Causes::of(&view) == progress.examined {
             return Ok(NextVisit::AfterChange);
-        }
-        if self.local.cluster_version() < ClusterVersion::V4 {
-            return Ok(NextVisit::After(UPGRADE_POLL));
         }
         if let Some(pause) = progress.resumes.and_then(|resumes| resumes.checked_duration_since(Instant::now())) {
             return Ok(NextVisit::After(pause));

@@ -3,8 +3,6 @@
 //! A publisher records each table's progress in the meta group. A shard's leader advances the retention cutoff only up
 //! to the oldest event that one of the game's tables lacks. A table stops holding retention when it has not been
 //! published for `iceberg.hold_ms_max`, so an abandoned table cannot fill the disk.
-//!
-//! The progress records need cluster version 2. Before that, retention does not wait.
 
 use std::{
     collections::HashMap,

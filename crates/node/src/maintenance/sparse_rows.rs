@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use galoo_proto::{ClusterVersion, ShardId, command::command::Body};
+use galoo_proto::{ShardId, command::command::Body};
 use galoo_storage::engine::Family;
 use tokio::{sync::watch, time::sleep};
 use tracing::{debug, warn};
@@ -41,9 +41,7 @@ async fn retire_reported(node: &Components) {
             continue;
         };
         let started = Instant::now();
-        if node.local.cluster_version() >= ClusterVersion::V4
-            && let Err(failure) = retire(node, shard, player).await
-        {
+        if let Err(failure) = retire(node, shard, player).await {
             debug!(%shard, %failure, "expired cells were not retired; the next read reports them again");
         }
         sleep((started.elapsed() * PAUSE_FACTOR).min(COMPACTION_PAUSE_MIN)).await;

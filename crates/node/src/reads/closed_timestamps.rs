@@ -97,7 +97,7 @@ impl Reads {
         let began = Instant::now();
         let deadline = began + DEADLINE;
         let mut floor_ms = 0;
-        while self.supports_marks() {
+        loop {
             let choose = move |clocks: Hlc| end_of_millisecond(clocks.millis().max(floor_ms));
             let (views, closed) = self.open_marked_and_closed(game, None, began, Some(&choose)).await?;
             if views.iter().all(|view| view.hlc() <= closed) {
@@ -106,21 +106,6 @@ impl Reads {
             // A shard's timestamps can be ahead of its leader's clock, for example after a change of leader.
             let Some(time_ms) = newest_ms(&views).filter(|_| Instant::now() < deadline) else { return Ok(None) };
             floor_ms = time_ms;
-        }
-
-        loop {
-            let opened = self.open_views(game, None, &Default::default()).await?;
-            if !self.can_verify(&opened) {
-                return Ok(newest_ms(&opened.views));
-            }
-            let (opened, pause) = self.open_views_under_pause(game, None, deadline).await?;
-            let Some(time_ms) = newest_ms(&opened.views) else { return Ok(None) };
-            let paused = pause.close_at(end_of_millisecond(time_ms)).await;
-            let Some(group) = opened.groups().difference(&paused).next().copied() else { return Ok(Some(time_ms)) };
-            if Instant::now() >= deadline {
-                let reason = DriverError::NotReady("its leader keeps changing");
-                return Err(NodeError::Unavailable { shard: ShardId(group.0), reason });
-            }
         }
     }
 }

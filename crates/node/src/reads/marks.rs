@@ -305,7 +305,7 @@ impl Reads {
         }
     }
 
-    /// Returns a cut of the logs of `groups`. Needs cluster version 3.
+    /// Returns a cut of the logs of `groups`.
     ///
     /// # Errors
     /// No attempt succeeded within `timeout`.

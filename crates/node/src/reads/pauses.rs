@@ -13,7 +13,7 @@ use galoo_cluster::{
 };
 use galoo_consensus::GroupId;
 use galoo_proto::{
-    Hlc, NodeId, ShardId, Token,
+    NodeId, ShardId, Token,
     command::{Committed, Lock},
     peer::{ReadIndexesRequest, ResumeWritesRequest},
 };
@@ -43,19 +43,6 @@ pub(crate) struct WritePause {
 impl WritePause {
     fn new(reads: &Arc<Reads>, scope: PauseScope, timeout: Duration) -> Self {
         Self { reads: reads.clone(), id: rand::random_range(1..=u64::MAX), scope, timeout, leaders: BTreeSet::new() }
-    }
-
-    /// Resumes the writes, and makes every reachable node timestamp them above `closed`. Returns the groups that were
-    /// paused on their leader until then.
-    pub(super) async fn close_at(mut self, closed: Hlc) -> BTreeSet<GroupId> {
-        let request = ResumeWritesRequest { pause: self.id, closed_hlc: closed.0 };
-        // Followers are included, because one of them may become the leader.
-        let peers = self.reads.local.transport().peers();
-        let remote = join_all(peers.iter().map(|peer| peer.resume_writes(request)));
-        let local = self.reads.dispatcher.resume_writes(request);
-        let responses = remote.await.into_iter().flatten().chain([local]);
-        self.leaders.clear();
-        responses.flat_map(|response| response.groups).map(GroupId).collect()
     }
 }
 
@@ -135,8 +122,8 @@ impl Reads {
         }
     }
 
-    /// Pauses all writes until a consistent snapshot is open. It serves clusters before version 3, which have no marks,
-    /// and the reads of events that [`Self::open_views_without_commits`] has not served in time.
+    /// Pauses all writes until a consistent snapshot is open. It serves the reads of events that
+    /// [`Self::open_views_without_commits`] has not served in time.
     pub(super) async fn open_views_under_pause(
         self: &Arc<Self>,
         game: &str,
@@ -155,7 +142,7 @@ impl Reads {
                 let opened = self.open_views(game, tokens, &indexes).await?;
                 groups = opened.groups();
                 indexes = self.read_indexes(&groups, Some(&mut pause)).await?;
-                if !is_consistent(&opened.positions, &indexes) && self.can_verify(&opened) {
+                if !is_consistent(&opened.positions, &indexes) {
                     continue;
                 }
                 match unresolved_in(&opened.views).await? {

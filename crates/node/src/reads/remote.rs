@@ -22,7 +22,7 @@ use std::{
 use bytes::Bytes;
 use galoo_consensus::GroupId;
 use galoo_proto::{
-    ClusterVersion, Hlc, Keyspace, NodeId, RollupId, SegmentId, ShardId,
+    Hlc, Keyspace, NodeId, RollupId, SegmentId, ShardId,
     command::ResolveTransaction,
     peer::{
         FoldEventsRequest, FoldEventsResponse, FoundRow, GetRowsRequest, GetRowsResponse, GroupIndex, OpenCutResponse,
@@ -144,8 +144,7 @@ impl Reads {
         let snapshot =
             CombinedReader::of(views).ok_or_else(|| NodeError::InvalidRequest("no shard was requested".to_owned()))?;
         let keyspaces: Vec<_> = views.iter().map(View::keyspace).collect();
-        let may_have_gaps = self.local.cluster_version() >= ClusterVersion::V3;
-        let (meta, meta_gaps) = meta::collect(snapshot.as_ref(), &keyspaces, may_have_gaps)?;
+        let (meta, meta_gaps) = meta::collect(snapshot.as_ref(), &keyspaces)?;
         let full = || {
             NodeError::InvalidState(format!(
                 "too many read snapshots are open for other nodes; the limit is {SERVED_SNAPSHOTS_MAX}"

@@ -12,7 +12,7 @@ use galoo_cluster::{
     transaction::{resolutions, unresolved},
 };
 use galoo_proto::{
-    ClusterVersion, Hlc, ShardId, Token,
+    Hlc, ShardId, Token,
     command::{Committed, Lock},
 };
 use galoo_storage::view::View;
@@ -69,8 +69,6 @@ pub(super) async fn unresolved_in(views: &[View]) -> Result<Option<Vec<(Lock, Co
 impl Reads {
     /// Returns views of all shards of a game that show one instant between the call and its return. They contain
     /// each transaction completely or not at all.
-    ///
-    /// While a node of cluster version 1 is a member, each view is only linearizable on its own.
     pub async fn game_snapshot(self: &Arc<Self>, game: &str) -> Result<Vec<View>, NodeError> {
         self.snapshot_of(game, Content::All, Staleness::default()).await
     }
@@ -139,7 +137,7 @@ impl Reads {
 
         // A snapshot of the whole game also serves the reads that are waiting. It is given up if it takes long, because
         // an unrelated shard may be unavailable.
-        let is_widened = tokens.is_some() && shared.has_waiting_reads() && self.supports_marks();
+        let is_widened = tokens.is_some() && shared.has_waiting_reads();
         let tokens = tokens.map(<[Token]>::to_vec);
         let reads = self.clone();
         let game = game.to_owned();
@@ -177,11 +175,6 @@ impl Reads {
         shared: &GameSnapshots,
         began: Instant,
     ) -> Result<(Vec<View>, Vec<View>), NodeError> {
-        if !self.supports_marks() {
-            let paused = shared.in_pause_schedule(self.open_views_under_pause(game, tokens, began + DEADLINE));
-            let views = paused.await?.0.views;
-            return Ok((views.clone(), views));
-        }
         loop {
             let captured = self.open_marked_views(game, tokens, began).await?;
             match self.complete_transactions(&captured, content).await? {
@@ -204,20 +197,9 @@ impl Reads {
         }
     }
 
-    /// Returns whether all nodes can hold groups and overlay transactions.
-    pub(crate) fn supports_marks(&self) -> bool {
-        self.local.cluster_version() >= ClusterVersion::V3
-    }
-
-    /// Returns whether the nodes support the check of `opened`. A node of cluster version 1 does not.
-    pub(super) fn can_verify(&self, opened: &ShardViews) -> bool {
-        opened.positions.len() == opened.views.len() && !self.clock.has_old_peer()
-    }
-
     /// Returns whether no group has made anything visible since its view was opened.
     async fn is_one_instant(self: &Arc<Self>, opened: &ShardViews) -> Result<bool, NodeError> {
         Ok(is_single_position(&opened.positions)
-            || !self.can_verify(opened)
             || is_consistent(&opened.positions, &self.read_indexes(&opened.groups(), None).await?))
     }
 
@@ -230,9 +212,6 @@ impl Reads {
         let Some(locks) = unresolved_in(views).await? else { return Ok(Completion::NeedsAllShards) };
         if locks.is_empty() {
             return Ok(Completion::Done(views.to_vec()));
-        }
-        if !self.supports_marks() {
-            return Ok(Completion::Unresolved(locks));
         }
 
         // A remote shard is overlaid where it is, because queries also run there.

@@ -38,7 +38,7 @@ const CONNECT_WAIT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct ShardViews {
     pub(crate) views: Vec<View>,
-    /// Each shard's group and its applied index, in any order. A node of cluster version 1 does not report them.
+    /// Each shard's group and its applied index, in any order.
     pub(crate) positions: Vec<(GroupId, u64)>,
 }
 

@@ -16,7 +16,6 @@ use galoo_cluster::{
     health::Probe,
 };
 use galoo_proto::{ClusterVersion, Hlc, NodeId, meta::NodeState, peer::ProbeResponse};
-use tonic::Code;
 use tracing::{debug, error, info};
 
 use crate::{
@@ -55,8 +54,6 @@ struct ClockState {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PeerState {
-    /// The peer's binary supports only cluster version 1.
-    Old,
     Skewed,
     Healthy,
 }
@@ -162,12 +159,6 @@ impl Clock {
         }
     }
 
-    /// Returns whether a member was last seen with a binary that supports only cluster version 1.
-    pub(crate) fn has_old_peer(&self) -> bool {
-        self.local.cluster_version() == ClusterVersion::V1
-            && self.lock().0.peers.values().any(|peer| *peer == PeerState::Old)
-    }
-
     /// Accepts the wall clock after a jump or a long downtime, and returns the time in Unix milliseconds.
     pub async fn confirm_clock(&self) -> Result<u64, NodeError> {
         let is_confirmed = {
@@ -234,11 +225,11 @@ impl Clock {
         let probes = others.iter().filter_map(|node| self.local.transport().peer(*node)).map(|peer| async move {
             let (sent, sent_ms) = (Instant::now(), self.monotonic_ms());
             let mut response = peer.probe().await;
-            // A node of cluster version 1 responds that it does not know the call.
-            let has_responded = response.as_ref().err().is_none_or(|status| status.code() == Code::Unimplemented);
-            let report = response.as_mut().ok().and_then(|response| response.health.take()).unwrap_or_default();
-            let probe = has_responded.then(|| Probe { round_trip: sent.elapsed(), report });
-            ((peer.id(), probe), (peer.id(), response, has_responded, sent_ms, self.monotonic_ms()))
+            let probe = response.as_mut().ok().map(|response| Probe {
+                round_trip: sent.elapsed(),
+                report: response.health.take().unwrap_or_default(),
+            });
+            ((peer.id(), probe), (peer.id(), response, sent_ms, self.monotonic_ms()))
         });
         let (links, responses): (Vec<_>, Vec<_>) = join_all(probes).await.into_iter().unzip();
         self.local.record_probes(links, self.started.elapsed());
@@ -247,23 +238,17 @@ impl Clock {
         let mut round = ProbeRound { members: others.len() + 1, ..Default::default() };
         state.peers.retain(|node, _| others.contains(node));
         state.missed_probes.retain(|node, _| others.contains(node));
-        for (node, response, has_responded, sent_ms, received_ms) in responses {
+        for (node, response, sent_ms, received_ms) in responses {
             let missed = state.missed_probes.entry(node).or_default();
-            *missed = if has_responded { 0 } else { missed.saturating_add(1) };
-            match response {
-                Ok(ProbeResponse { wall_ms, verified, skewed, trusted_ms, expiry_limit_ms, .. }) => {
-                    let record = (trusted_ms > 0).then_some(ClockRecord { trusted_ms, expiry_limit_ms });
-                    let clock = PeerClock { wall_ms, verified, record, sent_ms, received_ms };
-                    gauges::publish_clock_offset(node, &clock, now);
-                    round.peers.push(clock);
-                    state.peers.insert(node, if skewed { PeerState::Skewed } else { PeerState::Healthy });
-                }
-                Err(status) if status.code() == Code::Unimplemented => {
-                    round.has_old_peer = true;
-                    state.peers.insert(node, PeerState::Old);
-                }
-                Err(_) => {}
-            }
+            *missed = if response.is_ok() { 0 } else { missed.saturating_add(1) };
+            let Ok(ProbeResponse { wall_ms, verified, skewed, trusted_ms, expiry_limit_ms, .. }) = response else {
+                continue;
+            };
+            let record = (trusted_ms > 0).then_some(ClockRecord { trusted_ms, expiry_limit_ms });
+            let clock = PeerClock { wall_ms, verified, record, sent_ms, received_ms };
+            gauges::publish_clock_offset(node, &clock, now);
+            round.peers.push(clock);
+            state.peers.insert(node, if skewed { PeerState::Skewed } else { PeerState::Healthy });
         }
         let could_lead = state.cluster.may_lead();
         state.cluster.update(now, &round);

@@ -73,9 +73,9 @@ pub(crate) struct StreamPosition {
 
 impl StreamPosition {
     /// Decides how to propose the batch, given the ranges of its parts in token order.
-    pub(crate) fn plan(&self, ranges: &[TokenRange], shards_check_order: bool) -> Plan {
+    pub(crate) fn plan(&self, ranges: &[TokenRange]) -> Plan {
         let mut plan = Plan::Deferred;
-        self.pipeline.send_modify(|pipeline| plan = pipeline.plan(self.ticket, ranges, shards_check_order));
+        self.pipeline.send_modify(|pipeline| plan = pipeline.plan(self.ticket, ranges));
         plan
     }
 

@@ -4,7 +4,6 @@
 //! saw. That condition also makes a retry safe, so an edit has no idempotency key.
 
 use galoo_proto::{
-    ClusterVersion,
     access::CELL_EDIT_EVENT_TYPE,
     admin::{EditCellRequest, EditCellResponse},
     command::rejection::Reason,
@@ -31,7 +30,6 @@ impl Service {
     pub async fn edit_cell(&self, request: EditCellRequest, author: &str) -> Result<EditCellResponse, Status> {
         validate::cell_edit(&request).map_err(NodeError::from)?;
         let node = self.node()?;
-        node.local().require_version(ClusterVersion::V3, "editing a cell")?;
         if request.family.starts_with(INTERNAL_FAMILY_PREFIX) {
             let message = format!("family {:?} is internal to Galoo, and cannot be edited", request.family);
             return Err(NodeError::InvalidRequest(message).into());
@@ -58,7 +56,6 @@ impl Service {
         let mut transaction = transaction(&request, old.value.as_ref(), author);
         if let Some(mutation) = transaction.writes.iter_mut().flat_map(|write| &mut write.mutations).next()
             && let (Some(old), Some(Change::Put(new))) = (&old.value, &mutation.change)
-            && node.local().cluster_version() >= ClusterVersion::V4
         {
             mutation.summand = state::summand(old.kind.as_ref(), new.kind.as_ref());
         }

@@ -4,7 +4,6 @@
 //! still finds the others.
 
 use galoo_proto::{
-    ClusterVersion,
     admin::{ErasedPlace, ForgetPlayerRequest, ForgetPlayerResponse},
     record::Identity,
     validate,
@@ -29,7 +28,7 @@ impl Service {
         context: RequestContext,
         request: ForgetPlayerRequest,
     ) -> Result<ForgetPlayerResponse, Status> {
-        if context.is_forwarded || self.node()?.local().cluster_version() < ClusterVersion::V3 {
+        if context.is_forwarded {
             return self.forget_id(context, request).await;
         }
         let ForgetPlayerRequest { game, player_id } = &request;

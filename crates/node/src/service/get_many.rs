@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    ClusterVersion, Hlc, ShardId, Token,
+    Hlc, ShardId, Token,
     data::{GetManyRequest, GetManyResponse, GetRequest, PlayerCells},
     validate,
 };
@@ -52,7 +52,6 @@ impl Service {
     pub async fn get_many(&self, context: RequestContext, request: GetManyRequest) -> Result<GetManyResponse, Status> {
         let node = self.node()?;
         let of_each = validate::get_many(&request).map_err(NodeError::from)?;
-        self.require_read_features(context, of_each)?;
         // One player is always read at one instant, so a local one needs no rounds.
         if let [player] = request.player_ids.as_slice()
             && !context.is_forwarded
@@ -65,14 +64,6 @@ impl Service {
         }
         // Boxed, so that the read of one player has a small future.
         Box::pin(get_in_rounds(node, context, &request, of_each)).await
-    }
-
-    /// Fails if a read has options that another node might ignore. The node that forwards a request has checked it.
-    pub(super) fn require_read_features(&self, context: RequestContext, request: &GetRequest) -> Result<(), Status> {
-        if let Some(feature) = request.version_3_feature().filter(|_| !context.is_forwarded) {
-            self.node()?.local().require_version(ClusterVersion::V3, feature)?;
-        }
-        Ok(())
     }
 }
 

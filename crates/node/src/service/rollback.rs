@@ -13,7 +13,7 @@ mod event;
 use std::{sync::Arc, time::Duration};
 
 use galoo_proto::{
-    ClusterVersion, Hlc, Token,
+    Hlc, Token,
     admin::{CellChange, RollbackPlayerRequest, RollbackPlayerResponse, player_history_response::Limit},
     command::{CommitTransaction, TransactionPart, outcome, rejection::Reason},
     data::TransactRequest,
@@ -55,7 +55,6 @@ impl Service {
     ) -> Result<RollbackPlayerResponse, Status> {
         validate::rollback(&request).map_err(NodeError::from)?;
         let node = self.node()?;
-        node.local().require_version(ClusterVersion::V2, "a rollback")?;
         if let Some(peer) = Scope::Player(&request.game, &request.player_id).target(node, context).await? {
             return Ok(admin_client(&peer)?.rollback_player(peer.request(request)).await?.into_inner());
         }
@@ -78,17 +77,11 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
         let planned_view = view.clone();
         let planned = blocking(move || plan_attempt(&planned_view, &copy, to));
         let (mut response, transaction) = planned.await??;
-        let Some(mut transaction) = transaction else { return Ok(response) };
+        let Some(transaction) = transaction else { return Ok(response) };
         if request.dry_run {
             response.violations.extend(unique_violations(node, view, transaction).await?);
             response.violations.truncate(VIOLATIONS_MAX);
             return Ok(response);
-        }
-        if node.local().cluster_version() < ClusterVersion::V4 {
-            for mutation in transaction.writes.iter_mut().flat_map(|write| &mut write.mutations) {
-                mutation.summand = None;
-                mutation.restored_from_ms = None;
-            }
         }
         let guard = erasure_guard(&transaction, erased);
         let rejection = match node.writes().transact_unless_erased(transaction, guard).await? {
@@ -238,7 +231,7 @@ fn summed_difference(change: &CellChange, boards: &[Leaderboard]) -> Option<i64>
     let sums =
         |board: &Leaderboard| board.mode() == Mode::Sum && board.is_score_cell(&change.family, &change.qualifier);
     let difference = integer(change.new_value.as_ref())?.checked_sub(integer(change.old_value.as_ref())?)?;
-    // Before cluster version 3, a float cannot be incremented.
+    // An increment would turn a float into an integer, so a float is put back with a summand.
     let is_integer = matches!(change.old_value, Some(Value { kind: Some(value::Kind::Int(_)) }));
     (is_integer && boards.iter().any(sums)).then_some(difference)
 }

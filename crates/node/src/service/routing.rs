@@ -154,7 +154,6 @@ impl Service {
 
     /// Reads cells of one player.
     pub async fn get(&self, context: RequestContext, request: GetRequest) -> Result<GetResponse, Status> {
-        self.require_read_features(context, &request)?;
         let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.get(request).await };
         if let Some(response) =
             Scope::Player(&request.game, &request.player_id).relay(self.node()?, context, &request, call).await?

@@ -246,11 +246,8 @@ impl Service {
         if !request.player_ids.is_empty() {
             return Ok(player_tail::tail(node, request, context.is_forwarded, stopping).await?);
         }
-        // A filtered tail is only relayed shard by shard, because a node of release 0.2.0 would ignore its filter.
         let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.tail(request).await };
-        if request.event_types.is_empty()
-            && let Some(response) = Scope::Game(&request.game).relay(&node, context, &request, call).await?
-        {
+        if let Some(response) = Scope::Game(&request.game).relay(&node, context, &request, call).await? {
             return Ok(Box::pin(response));
         }
         Ok(tail::tail(node, request, context.is_forwarded, stopping).await?)

@@ -391,8 +391,6 @@ impl Writes {
             if request.producer.is_some() {
                 return Err(Invalid::Together { fields: "producer and idempotency-key" }.into());
             }
-            self.dispatcher.game(&request.game).await?;
-            self.local.require_version(ClusterVersion::V2, "an idempotency key")?;
         }
 
         let parts = self.begin_append(request, options, None).await?.await;
@@ -426,7 +424,7 @@ impl Writes {
         self.activity.sample_players(&game, request.events.iter().map(|event| event.player_id.as_str()));
         let (commands, plan) =
             partition_batch(version, &game, request, idempotency, screened.as_deref(), |ranges| match &position {
-                Some(position) => position.plan(ranges, version >= ClusterVersion::V2),
+                Some(position) => position.plan(ranges),
                 None => Plan::Now(Vec::new()),
             })?;
         self.activity
@@ -542,12 +540,6 @@ impl Writes {
     ) -> Result<Result<Mutated, Rejection>, NodeError> {
         let game = self.dispatcher.game(&request.game).await?;
         validate::change(&request)?;
-        if let Some(feature) = request.version_3_feature() {
-            self.local.require_version(galoo_proto::ClusterVersion::V3, feature)?;
-        }
-        if let Some(feature) = request.mutations.iter().find_map(Mutation::version_4_feature) {
-            self.local.require_version(galoo_proto::ClusterVersion::V4, feature)?;
-        }
         check_json(&request.mutations)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;

@@ -9,7 +9,6 @@ use std::{
 };
 
 use galoo_cluster::router::Game;
-use galoo_proto::ClusterVersion;
 use tracing::debug;
 
 use crate::Writes;
@@ -66,7 +65,7 @@ impl Writes {
         else {
             return;
         };
-        if self.local.cluster_version() < ClusterVersion::V3 || !policy.blocked_aliases.begin_renewal() {
+        if !policy.blocked_aliases.begin_renewal() {
             return;
         }
 

@@ -18,7 +18,7 @@ use std::{
 
 use futures::{StreamExt, future::BoxFuture, stream};
 use galoo_proto::{
-    ClusterVersion, GameId, Seq, ShardId, Token, TokenRange,
+    GameId, Seq, ShardId, Token, TokenRange,
     command::{DeleteEvents, command::Body, outcome, rejection::Reason},
     limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     pipes::PipeKind,
@@ -216,11 +216,9 @@ impl Correction<'_> {
                 command.moved = Some(0);
             }
             command.hidden_hlc = Some(retain_visible(view.clone(), &mut part).await?);
-            if self.writes.local.cluster_version() >= ClusterVersion::V4 {
-                let seqs: Vec<_> =
-                    part.iter().filter(|change| change.replacement.is_some()).map(|change| change.seq).collect();
-                command.tie_keys = blocking(move || view.tie_keys_of(&seqs)).await??;
-            }
+            let seqs: Vec<_> =
+                part.iter().filter(|change| change.replacement.is_some()).map(|change| change.seq).collect();
+            command.tie_keys = blocking(move || view.tie_keys_of(&seqs)).await??;
             command.replacements = part.iter().filter_map(|change| change.replacement.as_deref()).cloned().collect();
         } else if self.target == Target::Named {
             let seqs = part.iter().map(|change| change.seq).collect();
@@ -235,7 +233,7 @@ impl Correction<'_> {
         if !part.is_empty() {
             command.seqs = encode_seqs(part.iter().map(|change| change.seq));
             let tokens: BTreeSet<u64> = part.iter().map(|change| change.token.0).collect();
-            if tokens.len() <= TOKENS_MAX && self.writes.local.cluster_version() >= ClusterVersion::V4 {
+            if tokens.len() <= TOKENS_MAX {
                 command.tokens = tokens.into_iter().collect();
             }
             let proposed = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await;
@@ -285,28 +283,22 @@ fn changing(shard: ShardId) -> NodeError {
 
 impl Writes {
     /// Returns the id of a game whose events are about to be chosen for a correction.
-    ///
-    /// # Errors
-    /// The cluster version is below 3.
     pub async fn begin_correction(&self, game: &str) -> Result<GameId, NodeError> {
-        self.local.require_version(ClusterVersion::V3, "deleting or updating events")?;
         Ok(GameId(self.dispatcher.game(game).await?.record.id))
     }
 
     /// Describes what a correction cannot change. `earliest_ms` is the earliest time of its events.
     pub async fn correction_receipt(&self, game: &str, earliest_ms: i64) -> Result<Vec<String>, NodeError> {
         let views = self.reads.game_views(game).await?;
-        let is_subtracted = self.local.cluster_version() >= ClusterVersion::V4;
         let rollups = blocking(move || -> galoo_storage::Result<Vec<String>> {
             let uncorrected = |RollupVersions { newest, .. }: RollupVersions| {
                 let from_ms = rebuild::correctable_from(&views, &newest).filter(|from_ms| earliest_ms < *from_ms)?;
                 // After a split, the cells may be in another shard than the events.
                 let is_split = !newest.groups_by_player() && views.iter().any(|view| view.state().split.is_some());
-                let scope = match is_subtracted && !is_split {
-                    true if newest.subtracts() => return None,
-                    true => ", except for their counts, sums, averages and quantiles",
-                    false => "",
-                };
+                if !is_split && newest.subtracts() {
+                    return None;
+                }
+                let scope = if is_split { "" } else { ", except for their counts, sums, averages and quantiles" };
                 Some(format!(
                     "rollup {:?} is not corrected in its buckets before {from_ms} (Unix ms), which have lost events \
                      to retention{scope}",

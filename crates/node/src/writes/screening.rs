@@ -13,7 +13,7 @@ use std::{
 
 use galoo_cluster::{router::Game, transaction::Plan};
 use galoo_proto::{
-    ClusterVersion, GameId, Token,
+    GameId, Token,
     access::is_reserved,
     command::{
         Idempotency, MutatePlayer, RecordRejection, Rejection, Verdict, WithheldEvent, command::Body, outcome,
@@ -144,9 +144,7 @@ impl Writes {
     ) -> Result<Option<Screened>, Invalid> {
         let policy = if options.is_exempt { None } else { self.policy_of(&game.record) };
         let now_ms = || self.clock.cluster_time_ms().cast_signed();
-        let sent_at_ms = options.sent_at_ms.filter(|sent_at_ms| {
-            is_clock_wrong(*sent_at_ms, now_ms()) && self.local.cluster_version() >= ClusterVersion::V3
-        });
+        let sent_at_ms = options.sent_at_ms.filter(|sent_at_ms| is_clock_wrong(*sent_at_ms, now_ms()));
         if policy.is_none() && sent_at_ms.is_none() {
             if let Some(time_ms) = options.default_time_ms {
                 idempotency::stamp_events(&mut request.events, time_ms);

@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use galoo_cluster::transaction::{ABANDONED_MS, Coordinator, Plan, Step, Verdict};
 use galoo_proto::{
-    ClusterVersion, GameId, Hlc, ShardId,
+    GameId, Hlc, ShardId,
     command::{Mutated, Rejection},
     data::{MutateRequest, TransactRequest, Transacted},
     validate::{self, Invalid},
-    value::{Event, Mutation, PlayerWrite},
+    value::{Event, PlayerWrite},
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -67,7 +67,7 @@ impl Writes {
     }
 
     /// Like [`Self::transact`], for a sender that uses one idempotency key for all its requests, one at a time, and
-    /// numbers them from 1. A shard then stores only its last outcome. Needs cluster version 3.
+    /// numbers them from 1. A shard then stores only its last outcome.
     ///
     /// The Redis protocol is that sender, so its higher limits apply, and the transaction may change
     /// [overflow families](galoo_proto::overflow).
@@ -76,7 +76,6 @@ impl Writes {
         request: TransactRequest,
         sequence: u64,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        self.local.require_version(ClusterVersion::V3, "a sequence of transactions")?;
         let options = Options { erased: None, sequence: Some(sequence) };
         let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), options).await?;
         Ok(completed.map(|(transacted, _)| transacted))
@@ -110,17 +109,9 @@ impl Writes {
     ) -> Completed {
         let deadline = Instant::now() + DEADLINE;
         let game = self.dispatcher.game(&request.game).await?;
-        self.local.require_version(ClusterVersion::V2, "a transaction or an idempotency key")?;
         match sequence {
             Some(_) => validate::redis_transaction(&request)?,
             None => validate::transaction(&request)?,
-        }
-        if let Some(feature) = request.version_3_feature() {
-            self.local.require_version(ClusterVersion::V3, feature)?;
-        }
-        let mut mutations = request.writes.iter().flat_map(|write| &write.mutations);
-        if let Some(feature) = mutations.find_map(Mutation::version_4_feature) {
-            self.local.require_version(ClusterVersion::V4, feature)?;
         }
         self.activity.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
 

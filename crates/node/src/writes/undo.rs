@@ -78,7 +78,7 @@ impl Import {
 
 fn unknown(shard: ShardId, registered_at: Hlc) -> NodeError {
     NodeError::InvalidState(format!(
-        "{shard} does not know which events the import stored: it began before cluster version 3, or it exceeds a \
+        "{shard} does not know which events the import stored: a release before 0.3.0 began it, or it exceeds a \
          limit. Delete them with DELETE FROM events and a condition on ingest_time; the import began at {} (Unix ms)",
         registered_at.millis()
     ))

@@ -127,7 +127,7 @@ impl From<Status> for ApiError {
         let (http, code) = match status.code() {
             Code::InvalidArgument => (StatusCode::BAD_REQUEST, "invalid_argument"),
             Code::OutOfRange => (StatusCode::BAD_REQUEST, "out_of_range"),
-            // `Unimplemented` comes from a node of an older release.
+            // `Unimplemented` comes from a node of the previous release.
             Code::FailedPrecondition | Code::Unimplemented => (StatusCode::BAD_REQUEST, "failed_precondition"),
             Code::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated"),
             Code::PermissionDenied => (StatusCode::FORBIDDEN, "permission_denied"),

@@ -4,7 +4,6 @@
 use std::{collections::HashSet, sync::Arc};
 
 use galoo_proto::{
-    ClusterVersion,
     pipes::{Topic, TopicSettings},
     topic::{CLUSTER_PARTITIONS_MAX, PARTITIONS_MAX, TOPICS_MAX, check_new_topic_name, check_topic_name},
 };
@@ -73,8 +72,7 @@ pub(crate) async fn create_topics(
             Ok(settings)
         };
         let parsed = rights.check(name).and_then(|()| parse(&topic));
-        let result = match parsed.and_then(|parsed| settings::supported(&broker.node, parsed)).and_then(check_replicas)
-        {
+        let result = match parsed.and_then(settings::checked).and_then(check_replicas) {
             _ if repeated.contains(&topic.name) => Err(listed_twice()),
             _ if topics.topic(name).is_ok() => {
                 Err(Failure::new(ResponseError::TopicAlreadyExists, format!("topic {name:?} already exists")))
@@ -190,8 +188,6 @@ pub(crate) async fn create_partitions(
 
 /// Checks a request for more partitions, and returns their new number.
 fn check_growth(broker: &Broker, topic: &Topic, wanted: &CreatePartitionsTopic) -> Result<u32, Failure> {
-    let supported = broker.node.local().require_version(ClusterVersion::V3, "adding partitions");
-    supported.map_err(|error| Failure::new(ResponseError::InvalidPartitions, error.to_string()))?;
     let count = u32::try_from(wanted.count).ok().filter(|count| *count > topic.partitions && *count <= PARTITIONS_MAX);
     let Some(count) = count else {
         let message = format!(

@@ -181,7 +181,7 @@ async fn change_all(
     for (kind, name, settings) in changes {
         let checked = match kind {
             _ if repeated.contains(&(kind, name)) => Err(listed_twice()),
-            TOPIC => existing(topics, name).and(settings).and_then(|parsed| settings::supported(&broker.node, parsed)),
+            TOPIC => existing(topics, name).and(settings).and_then(settings::checked),
             _ => Err(Failure::new(ResponseError::InvalidRequest, "only the configuration of a topic can be changed")),
         };
         results.push(match checked {

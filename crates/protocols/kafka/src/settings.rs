@@ -4,7 +4,6 @@
 
 use galoo_node::Node;
 use galoo_proto::{
-    ClusterVersion,
     limits::TTL_MS_MAX,
     pipes::{CleanupPolicy, Topic, TopicSettings},
     topic::APPEND_BYTES_MAX,
@@ -114,18 +113,14 @@ pub(crate) fn set_all<'a>(
             result => result?,
         }
     }
-    // Release 0.2.0 accepted any value for these keys, so a value is only rejected where it would matter.
+    // These keys have no effect on a topic that is not compacted, so any value is accepted there.
     let compacts = settings.cleanup_policy.map_or(is_compacted, |policy| policy != i32::from(CleanupPolicy::Delete));
     invalid_time.filter(|_| compacts).map_or(Ok(settings), Err)
 }
 
-/// Returns the settings that the cluster's version can store. Before version 3, no topic can be compacted, so the
-/// other settings of compaction have no effect and are left out.
-pub(crate) fn supported(node: &Node, settings: TopicSettings) -> Result<TopicSettings, Failure> {
-    let is_old = node.local().cluster_version() < ClusterVersion::V3;
-    let is_harmless = is_old && settings.cleanup_policy() == CleanupPolicy::Delete;
-    let settings = if is_harmless { settings.without_compaction() } else { settings };
-    let checked = node.catalog().check_topic_settings(&settings);
+/// Returns the settings if they are within Galoo's limits.
+pub(crate) fn checked(settings: TopicSettings) -> Result<TopicSettings, Failure> {
+    let checked = galoo_proto::topic::check_settings(&settings);
     checked.map(|()| settings).map_err(|error| Failure::new(ResponseError::InvalidConfig, error.to_string()))
 }
 

@@ -11,7 +11,6 @@ use std::{
 
 use galoo_node::{ErrorKind, Node, NodeError};
 use galoo_proto::{
-    ClusterVersion,
     command::{BatchId, Rejection, rejection::Reason},
     data::{MutateRequest, TransactRequest},
     value::PlayerWrite,
@@ -69,9 +68,6 @@ impl Committer {
         let (key, last) = idle.unwrap_or_else(|| (unique_id(), 0));
         let game = self.game.clone();
         let request = TransactRequest { game, writes, idempotency_key: key.clone(), ..Default::default() };
-        if self.node.local().cluster_version() < ClusterVersion::V3 {
-            return until_known(deadline, || self.node.writes().transact(request.clone())).await;
-        }
         let result = until_known(deadline, || self.node.writes().transact_in_sequence(request.clone(), last + 1)).await;
         self.idle_keys.lock().unwrap_or_else(PoisonError::into_inner).push((key, last + 1));
         result

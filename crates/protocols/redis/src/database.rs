@@ -21,7 +21,6 @@ use galoo_node::{
     service::{RowConsistency, RowSnapshot},
 };
 use galoo_proto::{
-    ClusterVersion,
     command::rejection::Reason,
     limits::MUTATIONS_MAX,
     value::{Mutation, PlayerWrite, Precondition, precondition::Test},
@@ -61,10 +60,6 @@ pub(crate) const CONTENDED: Error = Error::fixed(
 );
 const UNKNOWN: Error =
     Error::fixed("UNKNOWN the command may or may not have been applied, because its shard became unavailable");
-const TOO_MANY_BEFORE_VERSION_3: Error = Error::fixed(
-    "ERR a command or transaction that writes can use at most 64 keys before cluster version 3; keys with the same \
-     {tag} count as one",
-);
 
 /// The state of a listener that handlers can use besides the keys.
 #[derive(Default)]
@@ -129,7 +124,6 @@ impl Database {
 
     /// Checks that the game exists or creates it, and returns whether it was created.
     pub async fn open_game(&self, may_create: bool) -> Result<bool, NodeError> {
-        self.node.local().require_version(ClusterVersion::V2, "the Redis protocol")?;
         if self.node.local().router().game(&self.game).is_some() {
             return Ok(false);
         }
@@ -284,17 +278,11 @@ impl Database {
         progress: &mut Progress,
         times: std::ops::Range<Instant>,
     ) -> Result<Attempt, NodeError> {
-        let is_version_3 = self.node.local().cluster_version() >= ClusterVersion::V3;
-        if !is_version_3 && players.len() > GROUP_PLAYERS_MAX {
-            return Ok(progress.reject(units, TOO_MANY_BEFORE_VERSION_3));
-        }
         let states = row_states(rows, players).await?;
         if let Some(delay) = self.wait_for_turn(&states, progress).await {
             return Ok(Attempt::Retry(delay));
         }
-        // The expiry of a key is not a conflict. Otherwise no command could commit in a row whose keys keep expiring.
-        let unchanged: fn(u64) -> Test = if is_version_3 { Test::LastWrite } else { Test::Version };
-        let (writes, ended_leases) = writes(states, unchanged, mutations, &progress.held_leases);
+        let (writes, ended_leases) = writes(states, mutations, &progress.held_leases);
         let written: Vec<String> = writes.iter().map(|write| write.player_id.clone()).collect();
         let (outcome, attempt) = match self.committer.commit(writes, times.end).await {
             Ok(()) => {
@@ -333,8 +321,6 @@ impl Database {
             services: self.services.clone(),
             // A snapshot of no rows has no time.
             now_ms: Some(rows.now_ms()).filter(|now| *now != 0).unwrap_or_else(|| self.node.clock().cluster_time_ms()),
-            is_version_3: self.node.local().cluster_version() >= ClusterVersion::V3,
-            is_version_4: self.node.local().cluster_version() >= ClusterVersion::V4,
             invariant_families: self.invariant_families(),
             listings: listings.clone(),
         };
@@ -454,7 +440,6 @@ async fn row_states(rows: RowSnapshot, players: BTreeSet<String>) -> Result<RowS
 /// Returns the writes that commit `mutations` if no row has changed, and the players whose leases they end.
 fn writes(
     states: RowStates,
-    unchanged: fn(u64) -> Test,
     mut mutations: BTreeMap<String, Vec<Mutation>>,
     held_leases: &BTreeMap<String, Lease>,
 ) -> (Vec<PlayerWrite>, Vec<String>) {
@@ -465,7 +450,8 @@ fn writes(
             rest.push(Lease::end());
             ended_leases.push(player_id.clone());
         }
-        let mut preconditions = vec![Precondition { test: Some(unchanged(version)), ..Precondition::default() }];
+        // The expiry of a key is not a conflict. Otherwise no command could commit in a row whose keys keep expiring.
+        let mut preconditions = vec![Precondition { test: Some(Test::LastWrite(version)), ..Precondition::default() }];
         let mut rest = rest.into_iter();
         while !preconditions.is_empty() || rest.len() > 0 {
             let (preconditions, mutations) =

@@ -20,8 +20,6 @@ pub fn fuzz_commands(bytes: &[u8]) -> usize {
     let environment = Environment {
         services: Arc::default(),
         now_ms: 1_000_000,
-        is_version_3: true,
-        is_version_4: true,
         invariant_families: Vec::new(),
         listings: Default::default(),
     };

@@ -171,9 +171,9 @@ fn cursor_of(token: Token) -> u64 {
     token.0 >> CURSOR_SHIFT
 }
 
-/// Returns the first token of a cursor. A cursor of more than 53 bits is a token that a node of 0.2.0 has returned.
+/// Returns the first token of a cursor. A cursor that no scan has returned is at the end.
 fn token_of_cursor(cursor: u64) -> Token {
-    Token(if cursor > cursor_of(Token(u64::MAX)) { cursor } else { cursor << CURSOR_SHIFT })
+    Token(cursor.saturating_mul(1 << CURSOR_SHIFT))
 }
 
 async fn size(executor: &Executor, database: u8) -> Result<Reply, Error> {

@@ -16,11 +16,11 @@ pub(crate) const REPLY_BYTES_MAX: usize = 64 << 20;
 pub(crate) const READ_BYTES_MAX: usize = 128 << 20;
 /// Maximum size of the changes of one commit. The remainder of a request is for player ids and preconditions.
 pub(crate) const WRITE_BYTES_MAX: usize = BATCH_BYTES_MAX - (64 << 10);
-/// The same for a command, script or transaction that has a commit of its own, from cluster version 4.
+/// The same for a command, script or transaction that has a commit of its own.
 pub(crate) const LARGE_WRITE_BYTES_MAX: usize = REDIS_TRANSACTION_BYTES_MAX - (256 << 10);
 /// Maximum number of players that a command, script or transaction uses.
 pub(crate) const PLAYERS_MAX: usize = REDIS_TRANSACTION_PLAYERS_MAX;
-/// Maximum number of players of the commands that share a commit, and of any commit before cluster version 3.
+/// Maximum number of players of the commands that share a commit.
 /// [`WRITE_BYTES_MAX`] allows for this many ids, and further ones count towards it.
 pub(crate) const GROUP_PLAYERS_MAX: usize = 64;
 /// Maximum size of the messages that one evaluation publishes.

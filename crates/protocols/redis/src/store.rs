@@ -88,8 +88,6 @@ pub(crate) struct Environment {
     pub services: Arc<Services>,
     /// The time of the snapshot in Unix milliseconds.
     pub now_ms: u64,
-    pub is_version_3: bool,
-    pub is_version_4: bool,
     /// The families that the game's invariants cover.
     pub invariant_families: Vec<String>,
     pub listings: Listings,
@@ -100,8 +98,6 @@ pub(crate) struct Context {
     source: Source,
     services: Arc<Services>,
     now_ms: u64,
-    is_version_3: bool,
-    is_version_4: bool,
     invariant_families: Vec<String>,
     is_small: bool,
     database: u8,
@@ -132,8 +128,6 @@ impl Context {
             source: Source::new(rows, read_bytes_max),
             services: environment.services,
             now_ms: environment.now_ms,
-            is_version_3: environment.is_version_3,
-            is_version_4: environment.is_version_4,
             invariant_families: environment.invariant_families,
             is_small: read_bytes_max <= SMALL_BYTES_MAX,
             database: 0,
@@ -142,7 +136,7 @@ impl Context {
             command: 1,
             undo: Vec::new(),
             write_bytes: 0,
-            may_write_much: environment.is_version_4 && read_bytes_max > SMALL_BYTES_MAX,
+            may_write_much: read_bytes_max > SMALL_BYTES_MAX,
             public_cells: 0,
             is_full: false,
             aborted: None,
@@ -171,19 +165,6 @@ impl Context {
 
     pub fn select(&mut self, database: u8) {
         self.database = database;
-    }
-
-    /// Returns whether every node can read the formats of cluster version 4.
-    pub fn is_version_4(&self) -> bool {
-        self.is_version_4
-    }
-
-    /// Fails unless every node can read what `feature` stores.
-    pub fn require_version_3(&self, feature: &str) -> Result<(), Error> {
-        if self.is_version_3 {
-            return Ok(());
-        }
-        Err(Error::new(format_args!("{feature} needs cluster version 3; finish the upgrade of the cluster first")))
     }
 
     /// Discards the current command, script or transaction as a whole, like a size limit.
@@ -350,9 +331,6 @@ impl Context {
 
     /// Opens a collection, which is empty if the key does not exist. Fails with WRONGTYPE if it has another type.
     pub fn collection(&mut self, key: &[u8], kind: Kind) -> Result<Collection<'_>, Error> {
-        if kind == Kind::Stream {
-            self.require_version_3("a stream")?;
-        }
         let key = self.open_as(key, kind)?;
         Ok(Collection { context: self, key, kind })
     }
@@ -479,9 +457,6 @@ impl Context {
         let name = [&[database], key].concat();
         if let Some(index) = self.indexes.get(&name) {
             return Ok(*index);
-        }
-        if database != 0 {
-            self.require_version_3("a database other than 0")?;
         }
         self.entries.push(Entry::load(&mut self.source, database, key, self.now_ms)?);
         self.indexes.insert(name, self.entries.len() - 1);
@@ -663,8 +638,6 @@ impl Context {
             Environment {
                 services: Arc::default(),
                 now_ms: 1_000_000,
-                is_version_3: true,
-                is_version_4: true,
                 invariant_families: Vec::new(),
                 listings: Default::default(),
             },

@@ -1,7 +1,8 @@
 //! PostgreSQL's dialect on DataFusion, and Galoo's own functions and syntax.
 
 pub(crate) mod approx_quantile;
-pub(crate) mod json;
+#[cfg(test)]
+mod json_tests;
 pub(crate) mod number_bucket;
 pub mod semantics;
 pub(crate) mod syntax;

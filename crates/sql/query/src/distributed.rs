@@ -59,9 +59,6 @@ pub trait Cluster: Send + Sync + 'static {
     /// Returns this node's id.
     fn here(&self) -> NodeId;
 
-    /// Returns whether every node has the functions of the [`semantics`](crate::semantics) layer.
-    fn is_upgraded(&self) -> bool;
-
     /// Returns a connection to the query worker service of another node.
     ///
     /// # Errors
@@ -102,11 +99,7 @@ pub(crate) fn open(
         .with_distributed_scale_up_leaf_node_handler(split)
         .with_distributed_planner()
         .with_distributed_route_tasks_handler(move |event: RouteTasksEvent<'_>| route(&event, &route_here))
-        .with_physical_optimizer_rule(Arc::new(SendFragments {
-            shared,
-            cluster: cluster.clone(),
-            shuffle_rows_min: options.shuffle_rows_min,
-        }));
+        .with_physical_optimizer_rule(Arc::new(SendFragments { shared, shuffle_rows_min: options.shuffle_rows_min }));
     let config = distributed.config().get_or_insert_default();
     config.set_extension(local);
     config.set_extension(Arc::new(ReadsOtherNodes));

@@ -49,7 +49,7 @@ use url::Url;
 
 use self::{
     analytics::analysis,
-    dialect::{approx_quantile, json, number_bucket, time_bucket},
+    dialect::{approx_quantile, number_bucket, time_bucket},
     limits::memory,
     optimizer::{latest_events, player_slices},
 };
@@ -243,7 +243,6 @@ impl Engine {
         let mut session = session.with_optimizer_rules(rules).build();
         session.register_udf(Arc::new(time_bucket::function()))?;
         session.register_udf(Arc::new(number_bucket::function()))?;
-        json::register(&mut session)?;
         semantics::install(&mut session)?;
         for function in functions {
             session.register_udf(Arc::new(function))?;

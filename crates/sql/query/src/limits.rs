@@ -50,7 +50,6 @@ use datafusion::{
 
 pub(crate) use self::{
     budget::Budget,
-    columns::is_safe_unguarded,
     dialect::GROUP_BY_DISTINCT,
     function::guarded,
     growth::can_grow,

@@ -107,9 +107,6 @@ pub trait WriteBackend: Send + Sync {
     /// Resolves a name. The result includes every acknowledged change, unless `scope` holds a snapshot.
     async fn relation(&self, game: &str, name: &str, scope: &SnapshotScope) -> Result<Relation, SqlError>;
 
-    /// Fails if the cluster cannot store lookup tables yet.
-    fn check_create(&self) -> Result<(), SqlError>;
-
     /// Applies all changes, or none and fails with 40001 if a table does not have its expected revision.
     async fn change_tables(&self, game: &str, changes: Vec<LookupChange>) -> Result<(), SqlError>;
 

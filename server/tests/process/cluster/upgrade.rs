@@ -22,6 +22,9 @@ use super::{
 };
 
 const NEWEST: u32 = ClusterVersion::NEWEST.number();
+const OLDEST: u32 = ClusterVersion::OLDEST.number();
+/// The commit of release 0.4.0.
+const PREVIOUS_RELEASE: &str = "fbc1263";
 const BATCH_EVENTS: u64 = 20;
 
 /// Returns the binary of a release, which is built into the cache on first use.
@@ -80,7 +83,7 @@ fn exercise(nodes: &Nodes, leader: usize, written: &AtomicU64) {
 
 /// Commits a transaction on all shards through `node`, and repeats its idempotency key on the other nodes.
 ///
-/// `count` is the number of these transactions, including this one. Needs cluster version 2.
+/// `count` is the number of these transactions, including this one.
 fn transact_once(nodes: &Nodes, node: usize, count: usize) {
     let key = format!("reward-{count}");
     let players: Vec<String> = (0..16).map(|number| format!("p{number}")).collect();
@@ -102,40 +105,20 @@ fn upgrade(nodes: &Nodes, node: usize) -> super::CliResult {
     galoo(&["cluster", "upgrade", "--addr", &nodes.grpc(node)])
 }
 
+/// Upgrades three nodes under load, rolls them back, upgrades them again and raises the cluster version.
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
 fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
-    // Release 0.3.0.
-    upgrade_and_roll_back("1764012", ClusterVersion::V3);
-}
-
-#[test]
-#[ignore = "full tier: builds and runs release 0.2.0"]
-fn a_rolling_upgrade_from_cluster_version_2_loses_nothing() {
-    upgrade_and_roll_back("9544a2f", ClusterVersion::V2);
-}
-
-#[test]
-#[ignore = "full tier: builds and runs the first release"]
-fn a_rolling_upgrade_from_cluster_version_1_loses_nothing() {
-    // Release 0.1.0.
-    upgrade_and_roll_back("d188639", ClusterVersion::V1);
-}
-
-/// Upgrades three nodes under load, rolls them back, upgrades them again and raises the cluster version.
-///
-/// `version` is the newest cluster version of the release. If the current build has no newer one, raising the version
-/// changes nothing, and the release can still return afterwards.
-fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
-    let old = released(revision);
-    let has_newer_version = version < ClusterVersion::NEWEST;
-    let upgraded = json!({"previous_version": version.number(), "cluster_version": NEWEST});
+    let old = released(PREVIOUS_RELEASE);
+    let upgraded = json!({"previous_version": OLDEST, "cluster_version": NEWEST});
     let mut nodes = Nodes::new(4);
     (0..4).for_each(|node| nodes.node_mut(node).binary = Some(old.clone()));
     let (mut nodes, join) = three_of(nodes);
     galoo(&["game", "create", "g", "--shards", "3", "--addr", &join]).expect("created");
     let rollup = "create rollup daily as select time_bucket('1 day', event_time) as day, count(*) as events from events group by 1";
     support::psql(nodes.pg(0), "g", rollup).expect("created");
+    // The release creates the basic metrics, and runs their native forms on the other nodes.
+    support::psql(nodes.pg(0), "g", "create game metrics").expect("created");
 
     let (ended, written) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
@@ -146,29 +129,20 @@ fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
             for node in 0..3 {
                 replace(&mut nodes, node, binary, &join);
                 exercise(&nodes, node, &written);
-                if version >= ClusterVersion::V2 {
-                    transaction_count += 1;
-                    transact_once(&nodes, node, transaction_count);
-                }
+                transaction_count += 1;
+                transact_once(&nodes, node, transaction_count);
                 if pass == 0 && node == 1 {
-                    if has_newer_version {
-                        let (_, refusal) = upgrade(&nodes, 0).expect_err("one node is too old");
-                        assert!(refusal.contains("too old on n3"), "{refusal}");
-                    }
+                    let (_, refusal) = upgrade(&nodes, 0).expect_err("one node is too old");
+                    assert!(refusal.contains("too old on n3"), "{refusal}");
+                    assert_metrics_agree(&nodes);
                     // The old node applies a split that an upgraded node drives.
                     let shard = shards(&join)[1]["shard"].to_string();
                     galoo(&["shard", "split", &shard, "--addr", &nodes.grpc(1)]).expect("split");
                 }
             }
         }
-        assert_eq!(status(&nodes.grpc(0))["cluster_version"], version.number());
-        if version < ClusterVersion::V3 {
-            assert_version_3_features_are_refused(&nodes.grpc(0), version);
-        }
+        assert_eq!(status(&nodes.grpc(0))["cluster_version"], OLDEST);
         assert_eq!(upgrade(&nodes, 0), Ok(upgraded));
-        if !has_newer_version {
-            replace(&mut nodes, 2, Some(&old), &join);
-        }
         exercise(&nodes, 0, &written);
         transact_once(&nodes, 0, transaction_count + 1);
     });
@@ -182,26 +156,16 @@ fn upgrade_and_roll_back(revision: &str, version: ClusterVersion) {
     let ids: Vec<_> = rows(&status(&nodes.grpc(0)), "nodes").map(|node| node["id"].clone()).collect();
     assert_eq!(ids, [1, 2, 3], "no node was taken for a restored copy");
 
-    if has_newer_version {
-        assert_release_is_refused(&mut nodes, old, &join);
-    }
+    assert_metrics_agree(&nodes);
+    assert_release_is_refused(&mut nodes, old, &join);
 }
 
-/// An earlier release would misread the records of these features after a rollback.
-fn assert_version_3_features_are_refused(addr: &str, version: ClusterVersion) {
-    for command in [["game", "alter", "g", "--replicas", "1"], ["key", "create", "g", "--scope", "viewer"]] {
-        let (_, message) = galoo(&[&command[..], &["--addr", addr]].concat()).expect_err("refused");
-        // At version 1, API keys are refused whatever their scope.
-        let needed = if command[0] == "key" { version.number() + 1 } else { 3 };
-        assert!(message.contains(&format!("needs cluster version {needed}")), "{command:?}: {message}");
-    }
-    for command in [
-        &["put", "ann", "s:n", "--increment", "1", "--keep-expiry"][..],
-        &["get", "ann", "--reverse"],
-        &["sql", "-c", "DELETE FROM state WHERE player_id = 'ann'"],
-    ] {
-        let (_, message) = galoo(&[command, &["--game", "g", "--addr", addr]].concat()).expect_err("refused");
-        assert!(message.contains("needs cluster version 3"), "{command:?}: {message}");
+/// Repeats the statement of the metrics on every node, which must count each player of the load.
+fn assert_metrics_agree(nodes: &Nodes) {
+    for node in 0..3 {
+        support::psql(nodes.pg(node), "g", "create game metrics").expect("repeated");
+        let players = support::psql(nodes.pg(node), "g", "select sum(players) from daily_players");
+        assert_eq!(players, Ok(vec![vec![Some("100".to_owned())]]), "node {node}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    ops::Range,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
@@ -41,15 +42,15 @@ impl Deployment {
         if let Self::Cluster(cluster) = &mut deployment {
             done(cluster.form());
         } else {
-            deployment.start();
+            deployment.start(0..node_count);
         }
         deployment
     }
 
-    /// Starts nodes on existing data directories, at new addresses.
-    pub fn open(directory: &Path, node_count: usize, arguments: &[&str]) -> Self {
+    /// Starts the first `running` nodes on existing data directories, at new addresses.
+    pub fn open(directory: &Path, node_count: usize, running: usize, arguments: &[&str]) -> Self {
         let mut deployment = Self::stopped(directory, node_count, arguments);
-        deployment.start();
+        deployment.start(0..running);
         deployment
     }
 
@@ -62,30 +63,30 @@ impl Deployment {
         }
     }
 
-    fn start(&mut self) {
-        let all: Vec<usize> = (0..self.node_count()).collect();
+    /// Starts stopped nodes, and waits until they are ready.
+    pub fn start(&mut self, nodes: Range<usize>) {
         match self {
             Self::Standalone { data, arguments, server } => {
                 let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
                 *server = Some(Box::new(Server::start(data, &arguments)));
             }
-            Self::Cluster(cluster) => done(cluster.start_again(&all)),
+            Self::Cluster(cluster) => done(cluster.start_again(&Vec::from_iter(nodes))),
         }
     }
 
-    /// Kills every node with SIGKILL and starts it again.
+    /// Kills every running node with SIGKILL and starts it again.
     pub fn crash_and_restart(&mut self) {
-        let all: Vec<usize> = (0..self.node_count()).collect();
+        let running = 0..self.node_count();
         match self {
             Self::Standalone { server, .. } => server.take().expect("a running node").kill9(),
             Self::Cluster(cluster) => {
-                done(cluster.kill(&all));
+                done(cluster.kill(&Vec::from_iter(running.clone())));
             }
         }
-        self.start();
+        self.start(running);
     }
 
-    /// Shuts every node down cleanly.
+    /// Shuts every running node down cleanly.
     pub fn stop(&mut self) {
         for node in 0..self.node_count() {
             let status = match self {
@@ -96,11 +97,11 @@ impl Deployment {
         }
     }
 
-    /// Returns the number of nodes.
+    /// Returns the number of running nodes, which are the first ones.
     pub fn node_count(&self) -> usize {
         match self {
             Self::Standalone { .. } => 1,
-            Self::Cluster(cluster) => cluster.count(),
+            Self::Cluster(cluster) => (0..cluster.count()).filter_map(|node| cluster.process_id(node)).count(),
         }
     }
 

@@ -7,7 +7,11 @@
 //! `cluster-features` hold every other kind of data that the release stores, including a backup repository. Those need
 //! Kafka and Redis clients and a webhook receiver, so `tools/release/feature_replay.py` checks them.
 
+mod old_peers;
+
 use std::{path::Path, process::Command, time::Duration};
+
+use galoo_proto::ClusterVersion;
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -21,8 +25,8 @@ use crate::{
     support::{self, Row, done},
 };
 
-/// The release whose cluster fixtures the gate opens.
-const NEWEST_RELEASE: &str = "1764012";
+/// The releases before the last one, newest first. Their nodes raise the cluster version when they start.
+const EARLIER_RELEASES: [&str; 3] = ["1764012", "9544a2f", FIRST_RELEASE];
 /// Release 0.1.0 has no feature fixtures. A missing fixture of any other release fails the test.
 const FIRST_RELEASE: &str = "d188639";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
@@ -54,52 +58,88 @@ enum Check {
     Command { args: Vec<String>, output: Vec<Value> },
 }
 
+/// What becomes of the last node of a fixture.
+#[derive(Clone, Copy, PartialEq)]
+enum LastNode {
+    /// It starts with the others.
+    Starts,
+    /// It starts after the others have raised the cluster version and accepted writes.
+    Returns,
+    /// It never starts, and is removed.
+    IsGone,
+}
+
 #[test]
 fn released_standalone_data_opens_and_accepts_writes() {
     for release in Release::all() {
-        upgrade(&release, "single");
+        upgrade(&release, "single", LastNode::Starts);
     }
 }
 
 #[test]
-fn cluster_data_of_the_newest_release_opens_and_accepts_writes() {
-    upgrade(&newest_release(), "cluster");
+fn cluster_data_of_the_last_release_opens_and_accepts_writes() {
+    upgrade(&Release::last(), "cluster", LastNode::Starts);
+}
+
+#[test]
+fn cluster_data_of_an_earlier_release_opens_with_a_node_that_returns() {
+    upgrade(&earlier_releases()[0], "cluster", LastNode::Returns);
 }
 
 #[test]
 #[ignore = "full tier: slow"]
 fn cluster_data_of_earlier_releases_opens_and_accepts_writes() {
-    for release in releases_except(&[NEWEST_RELEASE]) {
-        upgrade(&release, "cluster");
+    for release in earlier_releases() {
+        upgrade(&release, "cluster", LastNode::Starts);
+    }
+}
+
+#[test]
+#[ignore = "full tier: slow"]
+fn cluster_data_of_the_other_releases_opens_with_a_node_that_returns() {
+    for release in Release::all().into_iter().filter(|release| !release.is(EARLIER_RELEASES[0])) {
+        upgrade(&release, "cluster", LastNode::Returns);
+    }
+}
+
+#[test]
+#[ignore = "full tier: slow"]
+fn cluster_data_of_every_release_opens_with_a_node_that_is_gone() {
+    for release in Release::all() {
+        upgrade(&release, "cluster", LastNode::IsGone);
     }
 }
 
 #[test]
 fn released_standalone_features_work_and_restore() {
-    for release in releases_except(&[FIRST_RELEASE]) {
+    for release in Release::all().into_iter().filter(|release| !release.is(FIRST_RELEASE)) {
         replay_features(&release, "single-features");
     }
 }
 
 #[test]
-fn cluster_features_of_the_newest_release_work_and_restore() {
-    replay_features(&newest_release(), "cluster-features");
+fn cluster_features_of_the_last_release_work_and_restore() {
+    replay_features(&Release::last(), "cluster-features");
 }
 
 #[test]
 #[ignore = "full tier: slow"]
 fn cluster_features_of_earlier_releases_work_and_restore() {
-    for release in releases_except(&[FIRST_RELEASE, NEWEST_RELEASE]) {
+    for release in earlier_releases().into_iter().filter(|release| !release.is(FIRST_RELEASE)) {
         replay_features(&release, "cluster-features");
     }
 }
 
-fn newest_release() -> Release {
-    Release::all().into_iter().find(|release| release.is(NEWEST_RELEASE)).expect("the newest release is recorded")
+fn earlier_releases() -> Vec<Release> {
+    assert_eq!(Release::all().len(), EARLIER_RELEASES.len() + 1, "every release but the last must be listed");
+    let find = |commit| Release::all().into_iter().find(|release| release.is(commit)).expect("is recorded");
+    EARLIER_RELEASES.map(find).into()
 }
 
-fn releases_except(commits: &[&str]) -> Vec<Release> {
-    Release::all().into_iter().filter(|release| !commits.iter().any(|commit| release.is(commit))).collect()
+fn unpack(release: &Release, name: &str, directory: &Path) {
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(release.path(&format!("{name}.tar.gz"))).arg("-C").arg(directory);
+    assert!(tar.status().expect("tar runs").success(), "cannot unpack the {name} fixture");
 }
 
 fn replay_features(release: &Release, name: &str) {
@@ -108,24 +148,41 @@ fn replay_features(release: &Release, name: &str) {
     run_script("../../tools/release/feature_replay.py", "from typing import Self", &[fixture]);
 }
 
-fn upgrade(release: &Release, name: &str) {
+fn upgrade(release: &Release, name: &str, last_node: LastNode) {
     let expected: Expected =
         serde_json::from_str(&release.read(&format!("{name}.expected.json"))).expect("valid expected results");
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let directory = temporary.path();
-    let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(release.path(&format!("{name}.tar.gz"))).arg("-C").arg(directory);
-    assert!(tar.status().expect("tar runs").success(), "cannot unpack the {name} fixture");
+    unpack(release, name, directory);
 
     // The archived configuration disables age-based compaction, so the queries read the released chunks.
     let config = directory.join("galoo.toml");
+    let node_count = expected.nodes.len();
+    let running = node_count - usize::from(last_node != LastNode::Starts);
     let deployment =
-        Deployment::open(directory, expected.nodes.len(), &["--config", config.to_str().expect("a UTF-8 path")]);
+        Deployment::open(directory, node_count, running, &["--config", config.to_str().expect("a UTF-8 path")]);
     let mut fixture = Fixture { release, expected: &expected, directory, deployment };
+    for node in 0..running {
+        let status = fixture.galoo(node, &["status"]).expect("a status");
+        assert_eq!(status[0]["cluster_version"], ClusterVersion::OLDEST.number(), "only the operator goes further");
+    }
     fixture.verify("after opening", &expected.before);
 
     release.assert_compatible(&fixture.differences("while writing", 0, &expected.writes));
     release.assert_compatible(&poll(|| fixture.differences("after writing", 0, &expected.after)));
+
+    match last_node {
+        LastNode::Starts => {}
+        LastNode::Returns => {
+            fixture.deployment.start(running..node_count);
+            fixture.verify("after the last node has returned", &expected.after);
+        }
+        LastNode::IsGone => {
+            let refusal = fixture.galoo(0, &["cluster", "upgrade"]).expect_err("the newest version needs every member");
+            assert!(refusal.contains("galoo node remove n3"), "{refusal}");
+            fixture.galoo(0, &["node", "remove", "n3", "--dead"]).expect("the node is removed");
+        }
+    }
 
     fixture.deployment.crash_and_restart();
     fixture.verify("after a restart", &expected.after);
@@ -144,7 +201,7 @@ fn upgrade(release: &Release, name: &str) {
     release.assert_compatible(&poll(|| fixture.differences("after erasures", 0, &no_excess)));
 
     fixture.deployment.stop();
-    for node in 1..=expected.nodes.len() {
+    for node in 1..=if last_node == LastNode::IsGone { running } else { node_count } {
         let data = directory.join(format!("node{node}"));
         let output = support::galoo(&["debug", "check", data.to_str().expect("a UTF-8 path")]);
         assert!(output.status.success(), "node {node} fails the integrity check: {output:?}");
@@ -205,7 +262,7 @@ impl Fixture<'_> {
     fn diverged_replicas(&self, phase: &str) -> Vec<String> {
         let Deployment::Cluster(cluster) = &self.deployment else { return Vec::new() };
         let replicas: Vec<_> =
-            (0..cluster.count()).map(|node| done(cluster.replicas(node, &self.expected.game))).collect();
+            (0..self.deployment.node_count()).map(|node| done(cluster.replicas(node, &self.expected.game))).collect();
         if replicas.iter().all(|shards| !shards.is_empty() && *shards == replicas[0]) {
             Vec::new()
         } else {
@@ -236,7 +293,15 @@ impl Fixture<'_> {
                 let arguments: Vec<String> = args.iter().map(|argument| argument.replace("{dir}", directory)).collect();
                 let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
                 let actual = self.galoo(node, &arguments);
-                let matches = actual.as_ref().is_ok_and(|actual| extends_each(actual, output));
+                let matches = match &actual {
+                    // Release 0.1.0 recorded no lines, so a repeated import of its files is refused. The results after
+                    // the writes show that it stored nothing.
+                    _ if self.release.is(FIRST_RELEASE) && repeats_released_import(args) => {
+                        actual.as_ref().is_err_and(|refusal| refusal.contains("without recording its lines"))
+                    }
+                    Ok(actual) => extends_each(actual, output),
+                    Err(_) => false,
+                };
                 (!matches).then(|| format!("galoo {}\n  expected {output:?}\n  actual {actual:?}", args.join(" ")))
             }
         }
@@ -254,6 +319,11 @@ impl Fixture<'_> {
         let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
         lines.collect::<Result<Vec<Value>, _>>().map_err(|error| format!("invalid JSON: {error}"))
     }
+}
+
+/// Returns whether a command imports a file that the release has imported. `upgrade.ndjson` is the only new one.
+fn repeats_released_import(arguments: &[String]) -> bool {
+    arguments[0] == "import" && !arguments.iter().any(|argument| argument.ends_with("upgrade.ndjson"))
 }
 
 /// Returns whether `actual` equals `expected`, ignoring object keys that only `actual` has.

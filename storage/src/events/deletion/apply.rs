@@ -1,7 +1,7 @@
 //! The command that deletes events, and stores their replacements in the same step ([`crate::deletion`]).
 
 use galoo_proto::{
-    ClusterVersion, Hlc, RollupId, Token,
+    Hlc, RollupId, Token,
     command::{DeleteEvents, Outcome, rejection::Reason},
     record::deletions::Entry,
     rollup::Rollup,
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The first format in which rollups subtract deleted events.
-const FOLLOWED_SINCE_FORMAT: u32 = ClusterVersion::V4.shard_format();
+const FOLLOWED_SINCE_FORMAT: u32 = 13;
 
 impl ApplyBatch {
     pub(crate) fn delete_events(&mut self, delete: DeleteEvents) -> Result<Outcome> {

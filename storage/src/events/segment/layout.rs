@@ -2,11 +2,9 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use galoo_proto::ClusterVersion;
 use roaring::RoaringBitmap;
 
 use super::{
-    FORMAT_VERSION, FORMAT_VERSION_INITIAL,
     buffer::{Census, FieldId, Names, Usage},
     column_names::Tag,
     footer::TypeId,
@@ -25,8 +23,6 @@ const USUAL_COLUMNS: usize = 48;
 /// How segments are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// The segment format.
-    pub version: u32,
     /// The unit of windows, whose bounds are multiples of it.
     pub day_ms: i64,
     /// The limit on a window's events times its days. A scan of one day decodes a whole window, whereas a scan of all
@@ -43,15 +39,7 @@ pub struct Layout {
 
 impl Default for Layout {
     fn default() -> Self {
-        Self::of(ClusterVersion::NEWEST)
-    }
-}
-
-impl Layout {
-    /// Returns the layout that all nodes of a cluster can read.
-    pub fn of(cluster: ClusterVersion) -> Self {
         Self {
-            version: if cluster >= ClusterVersion::V4 { FORMAT_VERSION } else { FORMAT_VERSION_INITIAL },
             day_ms: 86_400_000,
             window_event_days_max: 1 << 19,
             run_events_min: 12_288,
@@ -59,12 +47,9 @@ impl Layout {
             buffer_bytes: 64 << 20,
         }
     }
+}
 
-    /// Returns whether a segment may have slots, and runs that are sorted independently.
-    pub(super) fn has_runs(&self) -> bool {
-        self.version > FORMAT_VERSION_INITIAL
-    }
-
+impl Layout {
     /// Returns the layout for a segment with this many columns.
     pub(super) fn for_columns(self, columns: usize) -> Self {
         let factor = columns.div_ceil(USUAL_COLUMNS);
@@ -82,7 +67,7 @@ impl Layout {
         for (&day, &events) in days {
             let event_days = |window: &Window| (window.events + events).saturating_mul(day.abs_diff(first_day) + 1);
             match windows.last_mut() {
-                Some(last) if !self.has_runs() || event_days(last) <= self.window_event_days_max => {
+                Some(last) if event_days(last) <= self.window_event_days_max => {
                     last.events += events;
                 }
                 _ => {
@@ -101,7 +86,7 @@ impl Layout {
     pub(super) fn groups(&self, events: &[usize], players: usize) -> Vec<usize> {
         let mut events_left: usize = events.iter().sum();
         let events_min = self.run_events_min.max(players * self.player_events_min);
-        let count = if self.has_runs() { (events_left / events_min).clamp(1, GROUPS_MAX) } else { 1 };
+        let count = (events_left / events_min).clamp(1, GROUPS_MAX);
         let mut types: Vec<usize> = (0..events.len()).collect();
         types.sort_by_key(|event_type| Reverse(events[*event_type]));
 
@@ -136,7 +121,7 @@ impl Layout {
         let mut open: Vec<(usize, RoaringBitmap)> = Vec::new();
         for field in &mut fields {
             let Usage { values, types, .. } = field.usage;
-            let may_share = self.has_runs() && values * COMMON_SHARE < census.rows && types.len() <= LISTED_TYPES_MAX;
+            let may_share = values * COMMON_SHARE < census.rows && types.len() <= LISTED_TYPES_MAX;
             let fits = |(column, taken): &&mut (usize, RoaringBitmap)| {
                 may_share && columns[*column].tag == field.tag && taken.is_disjoint(types)
             };
@@ -216,7 +201,5 @@ mod tests {
         assert_eq!(layout.groups(&[0, 10, 280, 5, 50, 55], 1), [3, 3, 0, 3, 2, 1]);
         assert_eq!(layout.groups(&[1_000; 16], 1), Vec::from_iter((0..16).map(|position| position / 2)));
         assert_eq!(layout.groups(&[1_000; 16], 2_000), Vec::from_iter((0..16).map(|position| position / 8)));
-        let released = Layout { version: FORMAT_VERSION_INITIAL, ..layout };
-        assert_eq!(released.groups(&[1_000; 16], 1), [0; 16]);
     }
 }

@@ -12,7 +12,7 @@ use super::{
     has_file,
     layout::Layout,
     read::SegmentFile,
-    sorted::{Input, fill, in_order},
+    sorted::{Input, fill},
     write::{FileWriter, Packing, Proceed},
 };
 use crate::{
@@ -82,7 +82,7 @@ pub(crate) fn merge(
     assert!(rows == before || (rows < before && !keeps_all), "INV-S5: merge wrote {rows} of {before} rows");
     let left_bytes = u128::from(event_bytes) * u128::from(rows) / u128::from(before.max(1));
     Ok(Some(record::Segment {
-        version: layout.version,
+        version: super::FORMAT_VERSION,
         id: id.0,
         first_chunk: segments.iter().map(|record| record.first_chunk).min().unwrap_or_default(),
         last_chunk: segments.iter().map(|record| record.last_chunk).max().unwrap_or_default(),
@@ -135,15 +135,11 @@ fn copy(
     let written = if has_all {
         buffer.sort();
         writer.write(&buffer, proceed)
-    } else if layout.has_runs() {
+    } else {
         buffer.clear();
         // The margin is for windows whose events are larger than the average.
         let events_max = layout.buffer_bytes as u64 / 8 * 7 / census.bytes.div_ceil(census.rows);
         copy_windows(inputs, filter, &mut writer, (&mut buffer, layout.buffer_bytes), events_max, proceed)
-    } else {
-        buffer.clear();
-        let mut write = |buffer: &EventBuffer, proceed: Proceed<'_>| writer.write(buffer, proceed);
-        in_order(inputs, filter, (&mut buffer, layout.buffer_bytes), &mut write, proceed)
     };
     Ok((census.rows, writer.finish(written)?))
 }

@@ -75,7 +75,7 @@ pub(super) fn fill(
 }
 
 /// Passes the events of `inputs` that pass `filter` to `take` in sorted buffers, each of which continues the previous.
-pub(super) fn in_order(
+fn in_order(
     inputs: &[Input<'_>],
     filter: &EventFilter,
     (buffer, bytes_max): (&mut EventBuffer, usize),

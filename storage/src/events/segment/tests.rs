@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use arrow::{array::AsArray, record_batch::RecordBatch};
+use arrow::record_batch::RecordBatch;
 use galoo_proto::{
     Hlc, Keyspace, SegmentId, Seq, ShardId, Token, TokenRange, record,
     value::{PropertyDeclarations, PropertyDefinition, ValueKind},
@@ -153,16 +153,9 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
 }
 
 fn layouts() -> impl Strategy<Value = Layout> {
-    (FORMAT_VERSION_INITIAL..=FORMAT_VERSION, 10..400_u64, 1..20_usize, 600..20_000_usize).prop_map(
-        |(version, window_event_days_max, run_events_min, buffer_bytes)| Layout {
-            version,
-            day_ms: 2,
-            window_event_days_max,
-            run_events_min,
-            player_events_min: 0,
-            buffer_bytes,
-        },
-    )
+    (10..400_u64, 1..20_usize, 600..20_000_usize).prop_map(|(window_event_days_max, run_events_min, buffer_bytes)| {
+        Layout { day_ms: 2, window_event_days_max, run_events_min, player_events_min: 0, buffer_bytes }
+    })
 }
 
 fn filters() -> Vec<EventFilter> {
@@ -232,12 +225,6 @@ proptest! {
             }).expect("reads");
             prop_assert_eq!(&found, &sorted);
 
-            // Release 0.3.0 relies on one order for the general file.
-            if record.version == FORMAT_VERSION_INITIAL {
-                let batches = disk.scan(record, &Arc::from([Column::Seq]), &EventFilter::default());
-                let seqs = batches.iter().flat_map(|batch| batch.column(0).as_primitive::<arrow::datatypes::Int64Type>().values());
-                prop_assert!(seqs.map(|seq| Seq(seq.cast_unsigned())).eq(sorted.iter().map(|(seq, _)| *seq)));
-            }
 
             let [mut counted, mut kinds] = [BTreeMap::<(String, u8), u64>::new(), BTreeMap::new()];
             file.count_kinds(&mut |name, Kinds(kind), count| *counted.entry((name.to_owned(), kind)).or_default() += count).expect("counts");

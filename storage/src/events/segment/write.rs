@@ -114,7 +114,7 @@ impl SegmentBuilder {
         let written = writer.write(&buffer, proceed);
         let (file_bytes, block_crcs) = writer.finish(written)?;
         Ok(record::Segment {
-            version: layout.version,
+            version: super::FORMAT_VERSION,
             id: id.0,
             first_seq: events.iter().map(|event| event.seq.0).min().unwrap_or_default(),
             last_seq: events.iter().map(|event| event.seq.0).max().unwrap_or_default(),
@@ -331,9 +331,7 @@ impl FileWriter {
             return Err(failure);
         }
         assert_eq!(self.events_left, 0, "INV-S5: events are missing from a segment");
-        if self.layout.has_runs() {
-            writer.append_key_value_metadata(footer.encode()?);
-        }
+        writer.append_key_value_metadata(footer.encode()?);
         writer.into_inner()?.into_inner().map_err(|error| failed("write", &path, error.into_error()))?;
         file.sync_all().map_err(|source| failed("sync", &path, source))?;
         sync_dirs(&path)?;

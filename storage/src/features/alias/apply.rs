@@ -5,7 +5,7 @@
 //! rejected. Appends take no lock, so each one marks an alias as pending again.
 
 use galoo_proto::{
-    ClusterVersion, RollupId, Seq, Token,
+    RollupId, Seq, Token,
     command::{
         AliasChange, ExpireMoves, Outcome,
         alias_change::{MoveIn, MoveOut, Step},
@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The first format in which an alias can be removed.
-const REMOVED_SINCE_FORMAT: u32 = ClusterVersion::V4.shard_format();
+const REMOVED_SINCE_FORMAT: u32 = 13;
 
 fn is_pending(identity: &Identity) -> bool {
     identity.stored_seq > identity.moved_seq

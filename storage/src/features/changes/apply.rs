@@ -1,9 +1,7 @@
 //! Writes the [change log](crate::changes): appends the changes of tracked families, trims the log, and erases players.
-//!
-//! Only a cluster at version 3 can declare a tracked family, so no replica that ignores tracking applies these writes.
 
 use galoo_proto::{
-    ClusterVersion, Token,
+    Token,
     command::{MaintainChanges, Outcome},
     data::{StateChange, state_change::Kind},
     record::{ChangeEntry, ChangeLog, TrackedFamilies, TrackedFamily},
@@ -49,7 +47,7 @@ impl ApplyBatch {
         if is_tracked == was_tracked {
             return Ok(());
         }
-        self.state.version = self.state.version.max(ClusterVersion::V3.shard_format());
+        self.state.version = self.state.version.max(12);
 
         // A stop and a restart each take a sequence number, so that a reader on either side of them notices the gap.
         let mut families = self.tracked_families()?;

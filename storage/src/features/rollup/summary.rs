@@ -106,11 +106,11 @@ pub enum Subject<'a> {
     Days,
     /// The totals of [`sessions`] with these rules.
     Sessions(&'a Rules),
-    /// The totals of this [`funnel`]. They are stored from cluster version 4 on.
+    /// The totals of this [`funnel`].
     Funnel(&'a Funnel),
-    /// The totals of [`scores`]. They are stored from cluster version 4 on.
+    /// The totals of [`scores`].
     Scores,
-    /// The totals of [`activity`] with these rules. They are stored from cluster version 4 on.
+    /// The totals of [`activity`] with these rules.
     Activity(&'a Rules),
 }
 

@@ -2,7 +2,7 @@
 //! the player's events ([`crate::erasure`]).
 
 use galoo_proto::{
-    ClusterVersion, RollupId, Token,
+    RollupId, Token,
     command::{ForgetPlayer, Outcome, PlayerForgotten, outcome, rejection::Reason},
     record::{self, erasure::Time},
 };
@@ -75,7 +75,7 @@ impl ApplyBatch {
         cells.into_iter().for_each(|cell| self.delete(Family::Rollups, cell));
 
         // Earlier formats have no summaries.
-        if is_irreversible && self.format >= ClusterVersion::V3.shard_format() {
+        if is_irreversible && self.format >= 12 {
             for rollup in read_rollups(self.engine.as_ref(), self.keyspace)?.iter().filter(|rollup| rollup.is_metric) {
                 let (key, row) = summary::invalidated(self.keyspace, RollupId(rollup.id), self.hlc);
                 self.put(Family::Rollups, key, row);

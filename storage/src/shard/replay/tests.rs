@@ -14,7 +14,7 @@ use super::*;
 use crate::{engine::memory::MemoryEngine, key::Selection, shard::address};
 
 /// The format of the oldest release with backups, which must be able to open what a replay makes of its commands.
-const FORMAT: u32 = ClusterVersion::V2.shard_format();
+const FORMAT: u32 = 11;
 const LOW: ShardId = ShardId(2);
 const HIGH: ShardId = ShardId(3);
 /// The time at which the journal has an erasure of the player of `HIGH`.

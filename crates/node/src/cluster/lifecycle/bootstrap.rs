@@ -21,7 +21,7 @@ use galoo_proto::{
 use tonic::Code;
 use tracing::{info, warn};
 
-use super::{JoinFailure, NodeHandle, data_dir::Identity, new_cluster_id};
+use super::{JoinFailure, NodeHandle, data_dir::Identity, new_cluster_id, old_peers::check_binary};
 use crate::{access::Security, transport};
 
 /// A node that does not respond within this time is considered unreachable.
@@ -86,6 +86,19 @@ pub enum BootstrapError {
         /// The cluster id.
         cluster: String,
     },
+    /// A node runs a release that cannot be in a cluster with this one.
+    #[error(
+        "the node at {addr} runs a release before {release} (cluster version {supported}), which cannot run beside this \
+         one. To upgrade, stop every node first, copy the data directories, and start this release on all nodes. To \
+         avoid that downtime, go back to the previous binary, and upgrade to {release} one node at a time",
+        release = ClusterVersion::OLDEST_RELEASE
+    )]
+    TooOld {
+        /// The node's address.
+        addr: String,
+        /// The newest cluster version of its binary.
+        supported: ClusterVersion,
+    },
     /// A node rejected the request to become a member.
     #[error("{addr} rejected the join request: {reason}")]
     Refused {
@@ -117,6 +130,7 @@ pub(crate) async fn identify(addr: &str, security: &Security) -> Result<Identify
 fn cluster_of(addrs: &[String], identities: &[IdentifyResponse]) -> Result<Option<String>, BootstrapError> {
     let mut first_member: Option<(&str, &str)> = None;
     for (index, (addr, node)) in addrs.iter().zip(identities).enumerate() {
+        check_binary(addr, node)?;
         let formed = !node.cluster_id.is_empty();
         match first_member {
             _ if !formed => {}
@@ -266,10 +280,15 @@ impl NodeHandle {
                     return Err(BootstrapError::LostData { addr, node, cluster: request.cluster_id });
                 }
                 None => {
+                    // The coordinator has not checked the binaries if it runs an old release itself.
                     let version = ClusterVersion::from_number(request.version);
+                    if version < ClusterVersion::OLDEST {
+                        for addr in &request.addrs {
+                            check_binary(addr, &identify(addr, &self.config.security).await?)?;
+                        }
+                    }
                     self.write_first_records(&request.addrs, version)?;
-                    let identity = Identity::joining(request.cluster_id, node, request.addrs);
-                    self.write_identity(identity.at_version(version))?;
+                    self.write_identity(Identity::joining(request.cluster_id, node, request.addrs, version))?;
                 }
                 Some(_) => {}
             }
@@ -325,16 +344,18 @@ mod tests {
 
     fn node(cluster: &str, id: u64, addrs: &[&str]) -> IdentifyResponse {
         let addrs = addrs.iter().map(|addr| (*addr).to_owned()).collect();
-        IdentifyResponse { instance: id, cluster_id: cluster.to_owned(), node_id: id, addrs, ..Default::default() }
+        let cluster_id = cluster.to_owned();
+        let version_max = ClusterVersion::OLDEST.number();
+        IdentifyResponse { instance: id, cluster_id, node_id: id, addrs, version_max, ..Default::default() }
     }
 
     #[test]
     fn a_cluster_starts_at_the_newest_common_version() {
-        let new = || IdentifyResponse { version_max: 2, ..Default::default() };
-        assert_eq!(initial_version(&[new(), new()]), ClusterVersion::V2);
-        assert_eq!(initial_version(&[new(), IdentifyResponse::default()]), ClusterVersion::V1);
-        let member = IdentifyResponse { cluster_id: "x".to_owned(), version: 1, ..new() };
-        assert_eq!(initial_version(&[new(), member]), ClusterVersion::V1, "a resumed bootstrap keeps its version");
+        let new = || IdentifyResponse { version_max: ClusterVersion::NEWEST.number(), ..Default::default() };
+        assert_eq!(initial_version(&[new(), new()]), ClusterVersion::NEWEST);
+        assert_eq!(initial_version(&[new(), node("", 0, &[])]), ClusterVersion::OLDEST);
+        let member = IdentifyResponse { cluster_id: "x".to_owned(), version: ClusterVersion::OLDEST.number(), ..new() };
+        assert_eq!(initial_version(&[new(), member]), ClusterVersion::OLDEST, "a resumed bootstrap keeps its version");
     }
 
     /// A retry adopts the existing cluster id, and an error names the inconsistent node.
@@ -357,6 +378,8 @@ mod tests {
         refused(&[fresh(), node("", 0, &["a:1", "b:1"]), fresh()], "b:1 has a:1,b:1");
         refused(&[fresh(), fresh(), node("x", 3, &["b:1", "a:1", "c:1"])], "c:1 has b:1,a:1,c:1");
         refused(&[node("x", 2, list), fresh(), fresh()], "a:1 has node id n2; expected n1");
+        let old = IdentifyResponse { version_max: ClusterVersion::OLDEST.number() - 1, ..fresh() };
+        refused(&[fresh(), old, fresh()], "b:1 runs a release before");
         let begun = |id| IdentifyResponse { begun: true, ..node("x", id, list) };
         assert_eq!(check(&[begun(1), node("x", 2, list), node("x", 3, list)]), Ok(Some("x".to_owned())));
         refused(&[begun(1), fresh(), node("x", 3, list)], "b:1 is n2 of cluster x and has lost its data");

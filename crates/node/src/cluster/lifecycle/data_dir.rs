@@ -6,9 +6,8 @@
 //!                 {"format":1,"cluster_id":"…","node_id":1,"addrs":["…",…],"joining":true,"crc":1234567890}
 //!               `addrs` are the bootstrap addresses in node id order (absent for a single-node cluster). The file is
 //!               rewritten without `joining` when all members have joined. `crc` is the CRC-32 of the object without
-//!               `crc`, with no spaces and with the members in this order. A file without `crc`, from an earlier
-//!               version, is accepted unchecked. `format` is the cluster version, so a binary that is too old for the
-//!               cluster refuses the directory before it changes anything.
+//!               `crc`, with no spaces and with the members in this order. `format` is the cluster version, so a
+//!               binary that is too old for the cluster refuses the directory before it changes anything.
 //! clock.json    the last accepted time; see `clock/record.rs`
 //! anew.json     the rejoin marker, present from the decision to wipe and rejoin until the node has a new identity:
 //!                 {"node":1,"reason":"…","addrs":["…",…]}
@@ -68,23 +67,20 @@ const SET_ASIDE: &str = "damaged-";
 #[derive(Deserialize)]
 struct Envelope {
     format: u32,
-    crc: Option<u32>,
+    /// A later format need not have this.
+    #[serde(default)]
+    crc: u32,
 }
 
 impl Identity {
     /// Returns the identity of a single-node cluster's node.
-    pub fn alone(cluster_id: String) -> Self {
-        Self { format: ClusterVersion::V1.number(), cluster_id, node_id: 1, addrs: Vec::new(), joining: false }
+    pub fn alone(cluster_id: String, version: ClusterVersion) -> Self {
+        Self { format: version.number(), cluster_id, node_id: 1, addrs: Vec::new(), joining: false }
     }
 
     /// Returns the identity of a member of a cluster that is being bootstrapped from `addrs`.
-    pub fn joining(cluster_id: String, node: NodeId, addrs: Vec<String>) -> Self {
-        Self { format: ClusterVersion::V1.number(), cluster_id, node_id: node.0, addrs, joining: true }
-    }
-
-    /// Returns this identity for a cluster at `version`. The constructors assume version 1.
-    pub fn at_version(self, version: ClusterVersion) -> Self {
-        Self { format: version.number(), ..self }
+    pub fn joining(cluster_id: String, node: NodeId, addrs: Vec<String>, version: ClusterVersion) -> Self {
+        Self { format: version.number(), cluster_id, node_id: node.0, addrs, joining: true }
     }
 
     /// Returns the cluster version that was active when the identity was written.
@@ -191,19 +187,17 @@ pub fn identity(dir: &Path) -> Result<Option<Identity>, DataDirError> {
     }
     let identity: Identity = serde_json::from_slice(&bytes).map_err(unreadable)?;
     let found = identity.crc().map_err(unreadable)?;
-    match crc {
-        Some(recorded) if recorded != found => {
-            let reason = format!("CRC {found:08x}, recorded {recorded:08x}");
-            Err(DataDirError::Identity { path, reason })
-        }
-        _ => Ok(Some(identity)),
+    if found != crc {
+        return Err(DataDirError::Identity { path, reason: format!("CRC {found:08x}, recorded {crc:08x}") });
     }
+    Ok(Some(identity))
 }
 
 /// Records a raised cluster version in the identity in `dir`.
 pub(crate) fn record_version(dir: &Path, version: ClusterVersion) -> Result<(), DataDirError> {
     let Some(identity) = identity(dir)?.filter(|identity| identity.version() < version) else { return Ok(()) };
-    let encoded = identity.at_version(version).encode().map_err(|error| unreadable(&dir.join("node.json"), &error))?;
+    let raised = Identity { format: version.number(), ..identity };
+    let encoded = raised.encode().map_err(|error| unreadable(&dir.join("node.json"), &error))?;
     write(dir, "node.json", &encoded)
 }
 
@@ -327,48 +321,47 @@ impl DataDir {
 mod tests {
     use super::*;
 
+    fn alone(cluster_id: String) -> Identity {
+        Identity::alone(cluster_id, ClusterVersion::default())
+    }
+
+    fn joining(cluster_id: String, node: NodeId, addrs: Vec<String>) -> Identity {
+        Identity::joining(cluster_id, node, addrs, ClusterVersion::default())
+    }
+
     #[test]
     fn a_data_directory_is_locked_and_keeps_its_identity() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         assert!(matches!(DataDir::open(dir.path()), Err(DataDirError::InUse(_))));
         assert_eq!(open.identity().expect("reads"), None);
-        let joining = Identity::joining("ab".repeat(16), NodeId(3), vec!["a:1".into(), "a:2".into(), "a:3".into()]);
-        for identity in [joining.clone(), joining.begun(), Identity::alone("cd".repeat(16))] {
+        let joining = joining("ab".repeat(16), NodeId(3), vec!["a:1".into(), "a:2".into(), "a:3".into()]);
+        for identity in [joining.clone(), joining.begun(), alone("cd".repeat(16))] {
             open.set_identity(&identity).expect("writes");
             assert_eq!(open.identity().expect("reads"), Some(identity));
         }
         drop(open);
         let open = DataDir::open(dir.path()).expect("opens again");
-        assert_eq!(open.identity().expect("reads"), Some(Identity::alone("cd".repeat(16))));
+        assert_eq!(open.identity().expect("reads"), Some(alone("cd".repeat(16))));
     }
 
-    /// A flipped bit is detected or harmless: a node never assumes another identity (P7, never silently wrong).
+    /// Every flipped bit is detected: a node never assumes another identity (P7, never silently wrong).
     #[test]
     fn a_bit_flip_never_yields_a_different_identity() {
         let dir = tempfile::tempdir().expect("a directory");
         let open = DataDir::open(dir.path()).expect("opens");
         let path = dir.path().join("node.json");
-        let joining = Identity::joining("0af9".repeat(8), NodeId(10), vec!["a:1".into(), "b:20".into()]);
-        for identity in [joining.clone(), joining.begun(), Identity::alone("cd".repeat(16))] {
+        let joining = joining("0af9".repeat(8), NodeId(10), vec!["a:1".into(), "b:20".into()]);
+        for identity in [joining.clone(), joining.begun(), alone("cd".repeat(16))] {
             open.set_identity(&identity).expect("writes");
             let good = fs::read(&path).expect("reads");
-            let mut refused = 0;
             for bit in 0..good.len() * 8 {
                 let mut bad = good.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
                 fs::write(&path, &bad).expect("writes");
-                match open.identity() {
-                    Ok(found) => assert_eq!(found.as_ref(), Some(&identity), "{}", String::from_utf8_lossy(&bad)),
-                    Err(error) => {
-                        let named = error.to_string().contains(dir.path().to_str().expect("UTF-8"));
-                        assert!(named, "{error}");
-                        refused += 1;
-                    }
-                }
+                let error = open.identity().expect_err(&String::from_utf8_lossy(&bad));
+                assert!(error.to_string().contains(dir.path().to_str().expect("UTF-8")), "{error}");
             }
-            // Only a flip in the key `crc` goes undetected, because the file then has no checksum.
-            assert!(refused >= (good.len() - "crc".len()) * 8, "{refused} of {} bits", good.len() * 8);
         }
     }
 
@@ -376,7 +369,7 @@ mod tests {
     #[test]
     fn wipe_for_rejoin_moves_corrupt_data_aside_once() {
         let dir = tempfile::tempdir().expect("a directory");
-        let identity = |node| Identity::joining("ab".repeat(16), NodeId(node), vec!["a:1".into()]).begun();
+        let identity = |node| joining("ab".repeat(16), NodeId(node), vec!["a:1".into()]).begun();
         let open = DataDir::open(dir.path()).expect("opens");
         open.set_identity(&identity(3)).expect("writes");
         fs::create_dir(dir.path().join("data")).expect("makes");
@@ -398,7 +391,6 @@ mod tests {
         assert!(!dir.path().join("anew.json").exists());
     }
 
-    /// The file matches its golden bytes, and files from earlier versions without a checksum are accepted.
     #[test]
     fn the_identity_file_matches_its_golden_bytes() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -407,15 +399,14 @@ mod tests {
         let addrs = vec!["10.0.0.1:7400".to_owned(), "10.0.0.2:7400".to_owned()];
         for (identity, golden, crc) in [
             (
-                Identity::joining("0af9".into(), NodeId(2), addrs),
+                joining("0af9".into(), NodeId(2), addrs),
                 r#"{"format":1,"cluster_id":"0af9","node_id":2,"addrs":["10.0.0.1:7400","10.0.0.2:7400"],"joining":true"#,
                 3941843423u32,
             ),
-            (Identity::alone("0af9".into()), r#"{"format":1,"cluster_id":"0af9","node_id":1"#, 1599517475),
+            (alone("0af9".into()), r#"{"format":1,"cluster_id":"0af9","node_id":1"#, 1599517475),
         ] {
             open.set_identity(&identity).expect("writes");
             assert_eq!(fs::read_to_string(&path).expect("reads"), format!("{golden},\"crc\":{crc}}}"));
-            fs::write(&path, format!("{golden}}}")).expect("writes");
             assert_eq!(open.identity().expect("reads"), Some(identity));
         }
     }

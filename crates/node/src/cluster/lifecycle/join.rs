@@ -16,6 +16,7 @@ use super::{
     NodeHandle,
     bootstrap::{BootstrapError, RESPONSE_TIMEOUT, identify},
     data_dir::Identity,
+    old_peers::check_binary,
 };
 use crate::transport;
 
@@ -28,7 +29,8 @@ impl NodeHandle {
     /// Waits until the node belongs to a bootstrapped cluster, either as an initial member or by joining it.
     ///
     /// # Errors
-    /// Fails if the `--join` addresses belong to different clusters, or if the node's disk fails.
+    /// Fails if the `--join` addresses belong to different clusters, if a member's release is too old, or if the node's
+    /// disk fails.
     pub async fn join_cluster(&self) -> Result<Identity, BootstrapError> {
         let mut logged = BTreeSet::new();
         loop {
@@ -61,8 +63,11 @@ impl NodeHandle {
             if who.instance == self.instance {
                 advertised = advertised.or(Some(addr).filter(|addr| addr.parse::<SocketAddr>().is_err()));
             }
+            if !who.begun {
+                continue;
+            }
+            check_binary(addr, &who)?;
             match &found {
-                _ if !who.begun => continue,
                 None => found = Some((addr.clone(), who.cluster_id)),
                 Some((_, cluster)) if *cluster == who.cluster_id => {}
                 Some((other, cluster)) => {
@@ -107,8 +112,8 @@ impl NodeHandle {
             Ok(Ok(AdmitResponse { cluster_id, node_id, others, version })) => {
                 let version = ClusterVersion::from_number(version);
                 self.write_records(others, version)?;
-                let joined = Identity::joining(cluster_id, NodeId(node_id), self.config.join.clone()).begun();
-                Ok(self.write_identity(joined.at_version(version))?)
+                let joined = Identity::joining(cluster_id, NodeId(node_id), self.config.join.clone(), version);
+                Ok(self.write_identity(joined.begun())?)
             }
             Ok(Err(reason)) => {
                 info!(addr, reason, "join request failed; retrying");

@@ -9,9 +9,6 @@
 //! checked before any Raft message passes between them. A node that fails the check is *fenced*: it sends and accepts
 //! no more Raft messages ([`super::restore`]).
 //!
-//! Release d188639 reports no run and leaves these files alone. Its peers keep the last state that they recorded, which
-//! is still part of the directory's history after the next upgrade.
-//!
 //! ```text
 //! runs    RunHistory (see peer.proto) | CRC-32 u32 (little-endian)
 //! ```
@@ -57,7 +54,7 @@ impl Fence {
     }
 }
 
-/// This node's runs and the latest known state of each peer. The default has no run, like release d188639.
+/// This node's runs and the latest known state of each peer. The default has no run.
 #[derive(Default)]
 pub(crate) struct Lineage {
     /// Oldest first. The last is the current run, whose count is `log_writes`.
@@ -105,7 +102,7 @@ impl Lineage {
             Err(source) => return Err(DataDirError::Io { action: "read", path, source }),
         };
         if let Some(previous) = runs.last_mut() {
-            // Release d188639 deletes the count when it installs a meta snapshot. An unknown count contradicts no peer.
+            // Release 0.1.0 deleted the count when it installed a meta snapshot. An unknown count contradicts no peer.
             previous.log_writes = stored.unwrap_or(u64::MAX);
         }
         let number = runs.last().map_or(0, |previous| previous.number) + 1;

@@ -16,7 +16,7 @@ use galoo_consensus::{
     log_store::{LogStore, shared::SharedLog},
 };
 use galoo_proto::{
-    NodeId,
+    ClusterVersion, NodeId,
     peer::{Caller, Welcome},
 };
 use tracing::error;
@@ -27,7 +27,7 @@ use super::{
     data_dir,
     data_dir::{DataDirError, Identity, RejoinMarker},
     lineage::{Fence, Lineage},
-    rejoin,
+    old_peers, rejoin,
 };
 use crate::{Config, LocalNode};
 
@@ -78,6 +78,14 @@ impl LocalNode {
         if caller.cluster_id != self.identity().cluster_id || caller.to != me.0 {
             // `Transport::check` rejects the caller.
             return None;
+        }
+        // A node that was down when the cluster reached the oldest version may return with its old binary. The next
+        // version needs every member's binary to support it, which ends that risk.
+        if self.cluster_version() <= ClusterVersion::OLDEST
+            && let Err(too_old) =
+                old_peers::check_members([caller.addr.clone()], &caller.cluster_id, &self.config().security).await
+        {
+            return Some(Welcome { refused: too_old.to_string(), ..Welcome::default() });
         }
         lineage.check_self(caller);
         if lineage.is_fenced() {

@@ -10,7 +10,7 @@ use galoo_cluster::{
     placement::spread::{Candidates, REPLICAS_DEFAULT},
 };
 use galoo_proto::{
-    ClusterVersion, ShardId,
+    ShardId,
     meta::{GameRecord, SetGameReplicas, meta_command::Body},
     topic::SYSTEM_GAME,
 };
@@ -29,10 +29,7 @@ async fn resize(node: &Components) {
     let candidates = Candidates::new(&state, &unreachable);
 
     let has_default_of_one = |game: &GameRecord| game.replicas == 1 && !game.maintains_replicas;
-    if state.cluster_version() >= ClusterVersion::V3
-        && state.game(SYSTEM_GAME).is_some_and(has_default_of_one)
-        && candidates.live().len() >= REPLICAS_DEFAULT
-    {
+    if state.game(SYSTEM_GAME).is_some_and(has_default_of_one) && candidates.live().len() >= REPLICAS_DEFAULT {
         let grow = SetGameReplicas { game: SYSTEM_GAME.to_owned(), replicas: 3, is_default: true };
         match node.dispatcher.propose_meta(Body::SetGameReplicas(grow)).await {
             Ok(_) => info!("the cluster has grown; replicating the system game"),

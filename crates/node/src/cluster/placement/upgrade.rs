@@ -1,9 +1,9 @@
 //! Raises the cluster version.
 //!
-//! Until the version is raised, every node writes only formats that the previous release reads, so any node can go back
-//! to that release.
+//! A starting node raises it to [`ClusterVersion::OLDEST`] by itself. The step to the newest version is the operator's.
+//! Until then, every node writes only formats that the previous release reads, so any node can go back to that release.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
 use galoo_cluster::META_GROUP;
@@ -12,19 +12,22 @@ use galoo_proto::{
     admin::UpgradeClusterResponse,
     meta::{NodeState, RaiseVersion, meta_command::Body, meta_outcome},
 };
-use tokio::time::Instant;
-use tonic::Code;
-use tracing::info;
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
 
 use super::members::refusal;
 use crate::{
     NodeError, Placement,
+    lifecycle::old_peers,
     node::{DEADLINE, RETRY_DELAY},
     runtime::clock::PROBE_INTERVAL,
 };
 
+/// How long a starting node waits for the meta group before it checks the other nodes' binaries again.
+const QUORUM_WAIT: Duration = Duration::from_secs(2);
+
 /// The cluster versions that a node reports.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct NodeVersions {
     supported: ClusterVersion,
     /// The version in the node's data directory.
@@ -32,6 +35,52 @@ struct NodeVersions {
 }
 
 impl Placement {
+    /// Raises the cluster version to [`ClusterVersion::OLDEST`] if it is lower, and waits until the data directory
+    /// records that.
+    ///
+    /// This needs only a quorum of the meta group, and waits for it indefinitely. To need every member would deadlock
+    /// with one that is gone, because only a serving node can remove it.
+    ///
+    /// # Errors
+    /// A member runs a release that lacks the version, or this node has been removed.
+    pub(crate) async fn reach_oldest_version(self: &Arc<Self>) -> anyhow::Result<()> {
+        let target = ClusterVersion::OLDEST;
+        let found = self.local.cluster_version();
+        if found < target {
+            warn!(%found, %target, "raising the cluster version; this waits for a quorum, and cannot be undone");
+        }
+        while self.local.cluster_version() < target {
+            anyhow::ensure!(!self.local.is_removed(), self.local.removal_message());
+            let barrier = timeout(QUORUM_WAIT, self.dispatcher.wait_for_barrier(ShardId(META_GROUP))).await;
+            let meta = self.local.meta();
+            if meta.cluster_version() >= target {
+                break;
+            }
+
+            // An old node may have started since the first check, or the log may have named further members.
+            let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved);
+            let nodes: Vec<u64> = members.map(|node| node.id).collect();
+            let peers = nodes.iter().filter_map(|node| self.local.transport().peer(NodeId(*node)));
+            let addrs: Vec<String> = peers.map(|peer| peer.addr()).collect();
+            old_peers::check_members(addrs, &self.local.identity().cluster_id, &self.local.config().security).await?;
+
+            // Every starting node proposes this. It is idempotent, and is refused only if the members have changed.
+            if matches!(barrier, Ok(Ok(_))) {
+                let raise = Body::RaiseVersion(RaiseVersion { version: target.number(), nodes });
+                if let Err(failure) = self.dispatcher.propose_meta_at(target, raise).await {
+                    debug!(%failure, "failed to raise the cluster version; retrying");
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+
+        // The node's own files are about to get formats that an older binary would misread or delete.
+        while self.local.recorded_version() < target {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+
     /// Raises the cluster version to the newest one, and waits until every node has recorded it.
     pub async fn upgrade_cluster(self: &Arc<Self>) -> Result<UpgradeClusterResponse, NodeError> {
         self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
@@ -79,7 +128,6 @@ impl Placement {
                     let [supported, recorded] = [report.version_max, report.version].map(ClusterVersion::from_number);
                     return Ok(NodeVersions { supported, recorded });
                 }
-                Err(status) if status.code() == Code::Unimplemented => return Ok(NodeVersions::default()),
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }

@@ -313,7 +313,7 @@ impl Peer {
         self.call(READY_TIMEOUT, request, async |client, request| client.resume_writes(request).await).await
     }
 
-    /// Requests the peer's clock readings and versions. A peer of cluster version 1 responds with `UNIMPLEMENTED`.
+    /// Requests the peer's clock readings and versions.
     pub async fn probe(&self) -> Result<ProbeResponse, Status> {
         self.call(READY_TIMEOUT, ProbeRequest {}, async |client, request| client.probe(request).await).await
     }

@@ -83,6 +83,7 @@ impl From<BootstrapError> for Status {
             | BootstrapError::OtherNodes { .. }
             | BootstrapError::OtherNodeId { .. }
             | BootstrapError::LostData { .. }
+            | BootstrapError::TooOld { .. }
             | BootstrapError::Refused { .. } => Self::failed_precondition(message),
         }
     }

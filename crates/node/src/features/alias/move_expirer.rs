@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use galoo_proto::{ClusterVersion, command::command::Body};
+use galoo_proto::command::command::Body;
 use galoo_storage::{alias::expiry::Search, view::View};
 
 use crate::{
@@ -13,13 +13,11 @@ use crate::{
     },
 };
 
-components!(local: LocalNode, dispatcher: Dispatcher);
+components!(dispatcher: Dispatcher);
 
 /// The pause after a pass, for each row that it has read. A game with erasures all day always has a reason for another
 /// pass, and this keeps them below a hundredth of a core.
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
-/// Interval between checks of the cluster version, whose change is no change of a shard.
-const UPGRADE_POLL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Progress {
@@ -38,9 +36,6 @@ impl ShardWorker for Components {
     async fn visit(&self, view: View, progress: &mut Progress) -> Result<NextVisit, NodeError> {
         if !view.state().has_aliases && !view.state().has_tie_keys {
             return Ok(NextVisit::AfterChange);
-        }
-        if self.local.cluster_version() < ClusterVersion::V4 {
-            return Ok(NextVisit::After(UPGRADE_POLL));
         }
         if let Some(pause) = progress.resumes.and_then(|resumes| resumes.checked_duration_since(Instant::now())) {
             return Ok(NextVisit::After(pause));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    ClusterVersion, GameId, Seq, Token,
+    GameId, Seq, Token,
     admin::RemoveAliasResponse,
     limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     validate::{self, event_bytes},
@@ -51,7 +51,6 @@ impl Writes {
     pub async fn remove_alias(self: &Arc<Self>, game: &str, alias: &str) -> Result<RemoveAliasResponse, NodeError> {
         validate::player_id(alias)?;
         let id = GameId(self.dispatcher.game(game).await?.record.id);
-        self.local.require_version(ClusterVersion::V4, "removing an alias")?;
 
         // Each round reads the alias again and takes the next step, so a concurrent change only costs a round.
         let mut response = RemoveAliasResponse::default();

@@ -7,7 +7,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use galoo_cluster::transaction::Plan;
 use galoo_proto::{
-    ClusterVersion, Token,
+    Token,
     command::{Rejection, rejection::Reason},
     data::{AliasPair, AliasRequest, AliasResult, alias_result::Status},
     entity,
@@ -116,10 +116,9 @@ impl Writes {
     /// # Errors
     /// Some of the aliases may have been created. The request can be repeated.
     pub async fn alias(self: &Arc<Self>, request: AliasRequest) -> Result<Vec<AliasResult>, NodeError> {
-        let AliasRequest { game, aliases: pairs, mut source } = request;
+        let AliasRequest { game, aliases: pairs, source } = request;
         self.dispatcher.game(&game).await?;
         let kinds = self.local.meta().game(&game).map_or_else(Vec::new, |record| record.entity_kinds.clone());
-        self.local.require_version(ClusterVersion::V3, "an alias")?;
         if pairs.is_empty() {
             return Err(NodeError::InvalidRequest("the request has no aliases".to_owned()));
         }
@@ -130,9 +129,6 @@ impl Writes {
         pairs.iter().flat_map(|pair| [&pair.from_id, &pair.to_id]).try_for_each(|id| validate::player_id(id))?;
         if !source.is_empty() {
             validate::producer_id(&source)?;
-        }
-        if self.local.cluster_version() < ClusterVersion::V4 {
-            source.clear();
         }
 
         let mut results: Vec<Option<AliasResult>> = pairs.iter().map(|pair| refuse_entity(&kinds, pair)).collect();

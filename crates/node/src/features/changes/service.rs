@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{TryStreamExt, stream::FuturesUnordered};
 use galoo_proto::{
-    ClusterVersion, TokenRange,
+    TokenRange,
     data::{StateChange, WatchRequest, WatchResponse},
     validate,
 };
@@ -48,7 +48,6 @@ impl Service {
     ) -> Result<Responses<WatchResponse>, Status> {
         let node = self.node()?.clone();
         validate::watch(&request).map_err(NodeError::from)?;
-        node.local().require_version(ClusterVersion::V3, "a subscription to state changes")?;
         let Opening { origin, parts, ends } = start::open(&node, &request, context.is_forwarded).await?;
         let (outbox, responses) = node.reads().admit_subscription(parts.len().max(request.player_ids.len()))?;
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId,
+    GameId,
     command::command::Body,
     index::{self, CreateIndexRequest, DropIndexRequest, Index, IndexStatus, Indexes},
     meta::{meta_command, meta_outcome, rejection::Reason},
@@ -118,7 +118,6 @@ impl Catalog {
         name: &str,
         change: meta_command::Body,
     ) -> Result<Indexes, NodeError> {
-        self.local.require_version(ClusterVersion::V3, "an index")?;
         self.commit_and_propagate(game, name, change, |all: &Indexes| vec![Body::DeclareIndexes(all.clone())]).await
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    ClusterVersion, Token,
+    Token,
     command::{CommitTransaction, Rejection, TransactionPart, outcome, rejection::Reason},
     data::TransactRequest,
     index::Claim,
@@ -182,10 +182,8 @@ impl GameJobs {
     }
 
     fn request(&self, program: &Program, mut writes: Vec<PlayerWrite>) -> TransactRequest {
-        let has_summands = self.writes.local.cluster_version() >= ClusterVersion::V4;
         for mutation in writes.iter_mut().flat_map(|write| &mut write.mutations) {
             mutation.skips_periodic_leaderboards |= program.skips_periodic_leaderboards;
-            mutation.summand = mutation.summand.filter(|_| has_summands);
         }
         TransactRequest {
             game: self.game.clone(),

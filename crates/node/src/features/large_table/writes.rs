@@ -7,7 +7,7 @@ use std::{fmt, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    ClusterVersion, GameId, Token, TokenRange,
+    GameId, Token, TokenRange,
     command::{command::Body, outcome},
     large_table::{
         BLOCK_BYTES_MAX, Block, ChangeTablePart, bucket_of,
@@ -45,14 +45,8 @@ pub struct PartLease {
 }
 
 impl Writes {
-    /// Fails if the cluster version has no large tables.
-    pub fn require_large_tables(&self) -> Result<(), NodeError> {
-        self.local.require_version(ClusterVersion::V3, "a large table")
-    }
-
     /// Opens a part in all shards of a game. `part` must be random.
     pub async fn open_table_part(&self, game: &str, part: u64, has_players: bool) -> Result<PartLease, NodeError> {
-        self.require_large_tables()?;
         let id = GameId(self.dispatcher.game(game).await?.record.id);
         let steps = Steps { dispatcher: self.dispatcher.clone(), game: game.to_owned(), id, part };
         steps.send(0..=u64::MAX, Step::Open(Open { has_players })).await?;

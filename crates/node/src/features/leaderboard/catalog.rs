@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId,
+    GameId,
     admin::{DeclareLeaderboardResponse, LeaderboardStatus},
     command::command::Body,
     leaderboard,
@@ -55,10 +55,6 @@ impl Catalog {
         definition: Leaderboard,
     ) -> Result<LeaderboardStatus, NodeError> {
         let definition = leaderboard::checked(definition)?;
-        if definition.needs_version_3() {
-            let feature = "a leaderboard with partitions, metadata, monthly periods or end events";
-            self.local.require_version(ClusterVersion::V3, feature)?;
-        }
         let name = definition.name.clone();
         let create = CreateLeaderboard { game: game.to_owned(), leaderboard: Some(definition) };
         let declared = self.change_leaderboards(game, &name, meta_command::Body::CreateLeaderboard(create)).await?;
@@ -146,7 +142,6 @@ impl Catalog {
         name: &str,
         change: meta_command::Body,
     ) -> Result<value::Leaderboards, NodeError> {
-        self.local.require_version(ClusterVersion::V2, "a leaderboard")?;
         let commands = |all: &value::Leaderboards| vec![Body::DeclareLeaderboards(all.clone())];
         self.commit_and_propagate(game, name, change, commands).await
     }

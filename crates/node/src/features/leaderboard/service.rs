@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use galoo_proto::{
-    ClusterVersion, Hlc, Token,
-    data::{ReadLeaderboardRequest, ReadLeaderboardResponse, read_leaderboard_request::Query},
+    Hlc, Token,
+    data::{ReadLeaderboardRequest, ReadLeaderboardResponse},
     leaderboard,
 };
 use galoo_storage::{leaderboard::Leaderboards, view::View};
@@ -27,12 +27,6 @@ impl Service {
         request: ReadLeaderboardRequest,
     ) -> Result<ReadLeaderboardResponse, Status> {
         leaderboard::check_read(&request).map_err(NodeError::from)?;
-        // The request may be forwarded, and a node of 0.2.0 ignores these fields.
-        if request.partition.is_some() || matches!(request.query, Some(Query::Page(_))) {
-            self.node()?
-                .local()
-                .require_version(ClusterVersion::V3, "reading a partition or a page of a leaderboard")?;
-        }
         let call = |peer: Arc<Peer>, request| async move { data_client(&peer)?.read_leaderboard(request).await };
         if let Some(response) = Scope::Game(&request.game).relay(self.node()?, context, &request, call).await? {
             return Ok(response);

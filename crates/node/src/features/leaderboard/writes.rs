@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use galoo_proto::{
-    ClusterVersion, Token,
+    Token,
     admin::RemoveLeaderboardEntriesRequest,
     command::{RemoveLeaderboardEntries, command::Body, outcome, rejection::Reason},
     leaderboard,
@@ -18,7 +18,6 @@ impl Writes {
         request: RemoveLeaderboardEntriesRequest,
     ) -> Result<u64, NodeError> {
         leaderboard::check_name(&request.leaderboard)?;
-        self.local.require_version(ClusterVersion::V3, "removing a player from a leaderboard")?;
         let definition = self.catalog.leaderboard(&request.game, &request.leaderboard).await?;
         leaderboard::check_removal(&definition, &request)?;
 

@@ -8,7 +8,7 @@ use std::{
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    ClusterVersion, GameId, RollupId,
+    GameId, RollupId,
     admin::{ListRollupsResponse, RollupStatus, VerifyRollupRequest, VerifyRollupResponse},
     command::{self, command::Body},
     meta::{CreateRollup, DropRollup, EndRollup, GameRecord, meta_command, meta_outcome, rejection::Reason},
@@ -86,11 +86,7 @@ impl Catalog {
     pub async fn create_rollup(self: &Arc<Self>, game: &str, rollup: Rollup) -> Result<(), NodeError> {
         let rollup = self.with_entity_filter(game, rollup);
         let name = rollup.name.clone();
-        if rollup.version >= galoo_storage::rollup::COMPUTED_VERSION {
-            self.local.require_version(ClusterVersion::V2, "a rollup with expressions or calendar buckets")?;
-        }
-        // Release 0.1.0 ignores the flag, so its replicas would compute other cells.
-        let rollup = Rollup { converts_values: self.local.cluster_version() >= ClusterVersion::V2, ..rollup };
+        let rollup = Rollup { converts_values: true, ..rollup };
         let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
         let commands = |created: &Rollup| vec![Body::DefineRollup(created.clone())];
         self.commit_and_propagate(game, &name, meta_command::Body::CreateRollup(create), commands).await.map(drop)

@@ -1,8 +1,8 @@
 //! The rebuilder: starts the rollup rebuilds that deletions, and erasures after a split, require ([`rebuild`]).
 //!
-//! The node that makes the change normally starts them itself. This task covers the other cases: that node failed or
-//! ran an older release, or the rollup was still being backfilled. Every replica checks its own state, so idle shards
-//! are not woken. The meta group accepts only one replacement for a rollup version.
+//! The node that makes the change normally starts them itself. This task covers the other cases: that node failed, the
+//! data is from an earlier release, or the rollup was still being backfilled. Every replica checks its own state, so
+//! idle shards are not woken. The meta group accepts only one replacement for a rollup version.
 
 use std::{
     collections::BTreeSet,

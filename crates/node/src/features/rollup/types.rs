@@ -2,7 +2,7 @@
 
 use std::{cell::OnceCell, collections::HashMap, sync::Arc};
 
-use galoo_proto::{ClusterVersion, rollup::Rollup};
+use galoo_proto::rollup::Rollup;
 use galoo_storage::{
     rollup::{
         Definition,
@@ -47,25 +47,19 @@ impl Catalog {
         let rollups: Vec<Rollup> = meta.rollups(game_id).cloned().collect();
         let views = self.reads.game_views(game).await?;
         let catalog = blocking(move || PropertyCatalog::of(&views)).await??;
-        let is_upgraded = self.local.cluster_version() >= ClusterVersion::V2;
         let mut is_done = true;
         for rollup in &rollups {
             if rollup.is_replaced(rollups.iter()) {
                 continue;
             }
             let catalog = retype::catalog_for(rollup, &catalog);
-            let changes = |rollup: &Rollup| {
-                Definition::parse(rollup).map(|definition| definition.changes(&catalog)).unwrap_or_default()
-            };
-            let Some(change) = changes(rollup).into_iter().next() else { continue };
+            let changes = Definition::parse(rollup).map(|definition| definition.changes(&catalog)).unwrap_or_default();
+            let Some(change) = changes.into_iter().next() else { continue };
             let Some(next) = retype::next_version(rollup, &catalog) else {
                 warn!(game, rollup = %rollup.name, %change, "rollup cannot be read; see `galoo rollup list`");
                 continue;
             };
-            let next = Rollup { converts_values: is_upgraded, ..next };
-            if !is_upgraded && (retype::needs_upgrade(&next) || !changes(&next).is_empty()) {
-                warn!(game, rollup = %rollup.name, %change, "rollup will be rebuilt after `galoo cluster upgrade`");
-            } else if rollups.iter().any(|earlier| earlier.id == rollup.replaces && earlier.ends_ms.is_none()) {
+            if rollups.iter().any(|earlier| earlier.id == rollup.replaces && earlier.ends_ms.is_none()) {
                 is_done = false;
             } else {
                 self.create_rollup(game, next).await?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
-    ClusterVersion, NodeId, ShardId,
+    NodeId, ShardId,
     meta::{AlterGame, NodeState, Rejection, meta_command::Body, meta_outcome, rejection::Reason},
     pipes::{
         AlterTopicRequest, Broker, DropPipeRequest, DropTopicRequest, Pipe, PipeKind, SetPipePausedRequest, Topic,
@@ -35,7 +35,6 @@ impl Catalog {
         if self.local.meta().game(SYSTEM_GAME).is_some_and(|game| game.events_retention_ms != 0) {
             return Ok(());
         }
-        self.local.require_version(ClusterVersion::V2, "a topic, a consumer group, a source, a sink or an alert")?;
         match self.create_any_game(SYSTEM_GAME, 0, 0, 0).await {
             Ok(_) | Err(NodeError::GameExists(_)) => {}
             Err(error) => return Err(error),
@@ -58,7 +57,7 @@ impl Catalog {
     /// Creates a topic. Absent settings select this node's defaults.
     pub async fn create_topic(self: &Arc<Self>, name: &str, settings: TopicSettings) -> Result<Topic, NodeError> {
         topic::check_topic_name(name)?;
-        self.check_topic_settings(&settings)?;
+        topic::check_settings(&settings)?;
         self.ensure_system_game().await?;
         self.wait_for_free_name(name).await?;
         // This comes last, because a topic with a reserved name may exist, and `IF NOT EXISTS` then succeeds.
@@ -67,18 +66,9 @@ impl Catalog {
         self.change_topic(name, Body::CreateTopic(topic)).await
     }
 
-    /// Checks that the settings are valid, and that the cluster version supports them.
-    pub fn check_topic_settings(&self, settings: &TopicSettings) -> Result<(), NodeError> {
-        topic::check_settings(settings)?;
-        if settings.without_compaction() != *settings {
-            self.local.require_version(ClusterVersion::V3, "compacting a topic")?;
-        }
-        Ok(())
-    }
-
     /// Changes the settings that are present. The number of partitions can only grow.
     pub async fn alter_topic(self: &Arc<Self>, name: &str, settings: TopicSettings) -> Result<Topic, NodeError> {
-        self.check_topic_settings(&settings)?;
+        topic::check_settings(&settings)?;
         let alter = AlterTopicRequest { name: name.to_owned(), settings: Some(settings) };
         self.change_topic(name, Body::AlterTopic(alter)).await
     }
@@ -98,13 +88,9 @@ impl Catalog {
         Err(match Reason::try_from(reason).unwrap_or_default() {
             Reason::TopicExists => NodeError::TopicExists(name.to_owned()),
             Reason::TopicUnknown => NodeError::UnknownTopic(name.to_owned()),
-            Reason::PartitionsFixed => {
-                let rule = match self.local.require_version(ClusterVersion::V3, "changing that number") {
-                    Ok(()) => "that number can only grow".to_owned(),
-                    Err(too_old) => too_old.to_string(),
-                };
-                NodeError::InvalidRequest(format!("topic {name:?} has {found} partitions, and {rule}"))
-            }
+            Reason::PartitionsFixed => NodeError::InvalidRequest(format!(
+                "topic {name:?} has {found} partitions, and that number can only grow"
+            )),
             reason => NodeError::InvalidState(match reason {
                 Reason::TopicInUse => {
                     let meta = self.local.meta();
@@ -124,7 +110,6 @@ impl Catalog {
 
     /// Commits a change, and waits until this node's meta state shows it.
     async fn commit_topic_change(self: &Arc<Self>, change: Body) -> Result<meta_outcome::Result, NodeError> {
-        self.local.require_version(ClusterVersion::V2, "a topic, a source, a sink or an alert")?;
         let result = self.dispatcher.propose_meta(change).await?.result.ok_or_else(unknown)?;
         // The change is committed, so a failed wait must not look like a failed change.
         let _ = self.refresh_meta().await;

@@ -22,13 +22,8 @@ const META_BYTES_MAX: usize = 4 << 20;
 /// The number of columns of one family and shard that are sent.
 const FAMILY_COLUMNS_MAX: usize = 128;
 
-/// Returns the rows to send and their gaps, or nothing if they are too large. Release 0.2.0 would take a gap for an
-/// absence of rows, so `may_have_gaps` needs cluster version 3.
-pub(super) fn collect(
-    snapshot: &dyn Reader,
-    keyspaces: &[Keyspace],
-    may_have_gaps: bool,
-) -> Result<(Vec<Row>, Vec<MetaGap>)> {
+/// Returns the rows to send and their gaps, or nothing if they are too large.
+pub(super) fn collect(snapshot: &dyn Reader, keyspaces: &[Keyspace]) -> Result<(Vec<Row>, Vec<MetaGap>)> {
     let mut sent = Vec::new();
     let mut gaps = Vec::new();
     let mut bytes = 0;
@@ -38,7 +33,7 @@ pub(super) fn collect(
         let mut family: Vec<u8> = Vec::new();
         let mut columns = 0;
         while let Some((key, value)) = rows.next()? {
-            if let Some(prefix) = family_prefix(key).filter(|_| may_have_gaps) {
+            if let Some(prefix) = family_prefix(key) {
                 if family != prefix {
                     family = prefix.to_vec();
                     columns = 0;
@@ -117,9 +112,8 @@ mod tests {
         }
         let engine = MemoryEngine::default();
         engine.write(batch).unwrap();
-        assert_eq!(collect(&engine, &[KEYSPACE], false).unwrap().0.len(), 1_002);
 
-        let (rows, gaps) = collect(&engine, &[KEYSPACE], true).unwrap();
+        let (rows, gaps) = collect(&engine, &[KEYSPACE]).unwrap();
         assert_eq!(rows.len(), FAMILY_COLUMNS_MAX + 2);
         let meta = ReceivedMeta::new(rows, &gaps, |key| Some(key.to_vec())).unwrap();
         let absent = key::qualifier(KEYSPACE, "stats", "gold");

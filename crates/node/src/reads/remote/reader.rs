@@ -133,7 +133,7 @@ impl RemoteCache {
         opened: OpenCutResponse,
         new: impl Fn() -> Keyspace,
     ) -> (Arc<RemoteSnapshot>, Vec<Keyspace>) {
-        let OpenCutResponse { cut: id, keyspaces, meta, meta_gaps, life: epoch, scans_metrics, .. } = opened;
+        let OpenCutResponse { cut: id, keyspaces, meta, meta_gaps, life: epoch, .. } = opened;
         let here: Vec<_> = keyspaces.iter().map(|there| self.keyspace(peer, epoch, Keyspace(*there), &new)).collect();
         let there = || keyspaces.iter().copied().map(Keyspace);
         let back: HashMap<_, _> = there().zip(here.iter().copied()).collect();
@@ -148,7 +148,6 @@ impl RemoteCache {
             keyspaces: here.iter().copied().zip(there()).collect(),
             meta: ReceivedMeta::new(meta, &meta_gaps, local_key),
             pages: self.pages.clone(),
-            scans_metrics,
         };
         (Arc::new(snapshot), here)
     }
@@ -168,7 +167,6 @@ pub(super) struct RemoteSnapshot {
     /// The rows of the `meta` column family with local keys, or `None` if they were too large to send.
     meta: Option<ReceivedMeta>,
     pages: Arc<Mutex<RemotePageCache>>,
-    scans_metrics: bool,
 }
 
 impl Drop for RemoteSnapshot {
@@ -200,10 +198,6 @@ impl RemoteFolds for RemoteSnapshot {
             .ok()??;
         count("cells", folded.encoded_len());
         Some(folded)
-    }
-
-    fn scans_metrics(&self) -> bool {
-        self.scans_metrics
     }
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    ClusterVersion, Hlc,
+    Hlc,
     data::{ExportPlayerRequest, ExportedRecord, RollupColumn, RollupRow, ScanResponse},
     meta::LookupTable,
     validate,
@@ -218,7 +218,7 @@ impl Exporter<'_> {
 impl Service {
     /// Streams everything that is stored about a player, and then about the ids that aliases have merged with it.
     pub async fn export_player(&self, context: RequestContext, request: ExportPlayerRequest) -> Result<Pages, Status> {
-        if context.is_forwarded || self.node()?.local().cluster_version() < ClusterVersion::V3 {
+        if context.is_forwarded {
             return self.export_id(context, request).await;
         }
         validate::player_id(&request.player_id).map_err(NodeError::from)?;

@@ -227,7 +227,6 @@ impl Tail<'_> {
 /// The events of one shard, and of its later children, from a node that has a replica.
 pub(super) struct Relay {
     shard: ShardId,
-    request: TailRequest,
     pages: Streaming<ScanResponse>,
 }
 
@@ -257,15 +256,13 @@ impl Relay {
             event_types: request.event_types.clone(),
             ..Default::default()
         };
-        let opened = data_client(&peer)?.tail(peer.request(request.clone())).await;
-        Ok(Self { shard, request, pages: opened.map_err(|_| lost_relay(shard, None))?.into_inner() })
+        let opened = data_client(&peer)?.tail(peer.request(request)).await;
+        Ok(Self { shard, pages: opened.map_err(|_| lost_relay(shard, None))?.into_inner() })
     }
 
     pub(super) async fn next_page(&mut self) -> Result<Option<ScanResponse>, Status> {
         let shard = self.shard;
         while let Some(mut page) = self.pages.message().await.map_err(|_| lost_relay(shard, None))? {
-            // A node of release 0.2.0 ignores the filters.
-            page.events.retain(|stored| self.request.selects(stored));
             page.positions.retain(|position| position.seq != ENDLESS.0);
             if !page.events.is_empty() || !page.positions.is_empty() {
                 return Ok(Some(page));

@@ -3,7 +3,7 @@
 //! The *draws* are the start of a uniformly random order of the set's members. Removing one of them leaves that true.
 //! A new member takes a random position in the order, and any other removal discards the draws.
 //!
-//! Layout, version 1 (cluster version 4): header number 0 is the number of remaining draws, which are used from the
+//! Layout, version 1: header number 0 is the number of remaining draws, which are used from the
 //! last to the first. Draw `i` is member `i % PAGE_DRAWS` of the encoded [`Page`] with the id `i / PAGE_DRAWS`.
 
 use std::ops::Bound;
@@ -68,8 +68,8 @@ pub(super) fn add(set: &mut Collection, member: &Bytes) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes and returns up to `count` random members. Stores further draws if `may_draw_ahead` and the set is large.
-pub(super) fn pop(set: &mut Collection, count: u64, may_draw_ahead: bool) -> Result<Vec<Bytes>, Error> {
+/// Removes and returns up to `count` random members. Stores further draws if the set is large.
+pub(super) fn pop(set: &mut Collection, count: u64) -> Result<Vec<Bytes>, Error> {
     let remaining = remaining(set);
     let mut popped = Vec::new();
     if count == 0 {
@@ -90,7 +90,7 @@ pub(super) fn pop(set: &mut Collection, count: u64, may_draw_ahead: bool) -> Res
 
         // The number of draws must not depend on which members are drawn, or short ones would be more likely.
         let longest = members.iter().map(|(member, _)| member.len()).max().unwrap_or(0);
-        let draws_ahead = may_draw_ahead && members.len() >= MEMBERS_MIN && longest <= MEMBER_BYTES_MAX;
+        let draws_ahead = members.len() >= MEMBERS_MIN && longest <= MEMBER_BYTES_MAX;
         let ahead = (members.len() / MEMBERS_PER_DRAW).min(DRAWS_BYTES_MAX / (longest + 4));
         let chosen = sample::distinct(members.len(), count + if draws_ahead { ahead as u64 } else { 0 });
         popped.extend(chosen.into_iter().map(|index| members[index].0.clone()));

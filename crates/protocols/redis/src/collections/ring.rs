@@ -8,7 +8,7 @@
 //! A list that outgrows its slots is *unrolled*, without moving a value. Header number 0 is then the signed position of
 //! the first value, which no longer wraps, and number 1 is one more than the first slot at that time. The [`SLOTS`]
 //! positions from that slot on keep their names. Any other is named `w` and 19 decimal digits: the position plus 2^62.
-//! Such a list is larger than a row, so it needs cluster version 3, and its deleted cells leave nothing behind.
+//! Such a list is larger than a row, so it overflows, and its deleted cells leave nothing behind.
 
 use std::ops::{Bound, Range};
 

@@ -84,9 +84,8 @@ pub(super) fn spop(context: &mut Context, args: &[Bytes]) -> Result<Reply, Error
         [count] => Some(non_negative(count, Error::NOT_POSITIVE)?),
         _ => return Err(Error::SYNTAX),
     };
-    let may_draw_ahead = context.is_version_4();
     let mut set = context.collection(&args[1], Kind::Set)?;
-    let mut popped = draws::pop(&mut set, count.unwrap_or(1), may_draw_ahead)?.into_iter().map(Reply::Bulk);
+    let mut popped = draws::pop(&mut set, count.unwrap_or(1))?.into_iter().map(Reply::Bulk);
     Ok(if count.is_some() { Reply::Set(popped.collect()) } else { popped.next().unwrap_or(Reply::Null) })
 }
 

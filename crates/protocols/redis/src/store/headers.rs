@@ -1,4 +1,4 @@
-//! Lets a row hold more keys than it has room for (cluster version 4).
+//! Lets a row hold more keys than it has room for.
 //!
 //! The header of a key that is created while its row is half full goes to the overflow family of [`HEADERS`], and stays
 //! there until the key is deleted. Its content overflows too, so such a key takes no room in the row.
@@ -55,7 +55,7 @@ impl Context {
     pub(super) fn choose_header_family(&mut self, index: usize) -> Result<(), Error> {
         let entry = &self.entries[index];
         let player = &entry.private.player;
-        if !self.is_version_4 || !entry.is_header_new() || !self.source.is_half_full(player)? {
+        if !entry.is_header_new() || !self.source.is_half_full(player)? {
             return Ok(());
         }
         if self.source.overflow_keys(player)? >= KEYS_MAX {

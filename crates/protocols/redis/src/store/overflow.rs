@@ -5,8 +5,8 @@
 //! Nothing is moved in bulk, so the start is cheap however large the collection is. A cell is in at most one of the two
 //! families, and reads consult both.
 //!
-//! From cluster version 4, a private string overflows likewise. A public key must stay visible to other clients for as
-//! long as it can. So its cells never move, and a new one overflows only if the row is nearly full.
+//! A private string overflows likewise. A public key must stay visible to other clients for as long as it can. So its
+//! cells never move, and a new one overflows only if the row is nearly full.
 //!
 //! The overflow family has the qualifiers of the private one, with two differences:
 //!
@@ -81,13 +81,9 @@ impl Context {
     /// Gives a private key an overflow family before it gains `added_bytes`, if its row is half full, or if this commit
     /// alone could fill the other half.
     pub(super) fn start_overflow_if_due(&mut self, index: usize, kind: Kind, added_bytes: usize) -> Result<(), Error> {
-        let may_start = if kind == Kind::String { self.is_version_4 } else { self.is_version_3 };
         let entry = &self.entries[index];
         let is_commit_large = self.may_write_much && self.write_bytes + added_bytes > WRITE_BYTES_MAX;
-        if may_start
-            && !self.has_overflow(index)
-            && (is_commit_large || self.source.is_half_full(&entry.private.player)?)
-        {
+        if !self.has_overflow(index) && (is_commit_large || self.source.is_half_full(&entry.private.player)?) {
             self.start_overflow(index, kind);
         }
         Ok(())
@@ -136,8 +132,7 @@ impl Context {
     fn must_overflow(&mut self, index: usize, kind: Kind, qualifier: &str, value: &Bytes) -> Result<bool, Error> {
         let public = self.entries[index].overlay(kind);
         // Invariants see only the public family.
-        if !self.is_version_4
-            || qualifier.len() + HASHED_PREFIX_BYTES > QUALIFIER_BYTES_MAX
+        if qualifier.len() + HASHED_PREFIX_BYTES > QUALIFIER_BYTES_MAX
             || self.invariant_families.contains(&public.family)
         {
             return Ok(false);
@@ -288,15 +283,6 @@ mod tests {
     }
 
     #[test]
-    fn strings_public_keys_and_headers_stay_in_the_row_before_cluster_version_4() {
-        let mut context = Context::empty();
-        context.is_version_4 = false;
-        fill_row(&mut context);
-        context.check("SET {t} 1 => +OK\nSET {t}:s 1 => +OK\nHSET {t}:h f 1 => :1");
-        assert!(!context.into_mutations()["t"].iter().any(|mutation| overflow::is_family(&mutation.family)));
-    }
-
-    #[test]
     fn a_family_with_an_invariant_never_overflows() {
         let mut context = Context::empty();
         context.invariant_families = vec!["wallet".to_owned()];
@@ -305,16 +291,6 @@ mod tests {
         let mutations = context.into_mutations().remove("t").unwrap();
         let public = mutations.iter().map(|mutation| &*mutation.family).filter(|family| !family.starts_with('_'));
         assert_eq!(public.collect::<Vec<_>>(), ["wallet"]);
-    }
-
-    #[test]
-    fn nothing_overflows_before_cluster_version_3() {
-        let mut context = Context::empty();
-        context.is_version_3 = false;
-        context.is_version_4 = false;
-        fill_row(&mut context);
-        context.check("ZADD {t} 1 a => :1\nDEL {t} => :1");
-        assert!(!context.into_mutations()["t"].iter().any(|mutation| overflow::is_family(&mutation.family)));
     }
 
     #[test]

@@ -160,7 +160,7 @@ pub(crate) fn register(session: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether an operator calls one of this module's aggregates, which earlier releases lack.
+/// Returns whether an operator calls one of this module's aggregates.
 pub(crate) fn aggregates_timelines(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let calls = plan.downcast_ref::<AggregateExec>().map_or(&[][..], AggregateExec::aggr_expr);
     calls.iter().any(|call| Kind::ALL.iter().any(|kind| kind.aggregate() == call.fun().name()))

@@ -1,8 +1,8 @@
 //! `CREATE GAME METRICS`, which creates the rollups and views for common game analytics in one statement.
 //!
-//! The definitions are SQL [`templates`], filled in from the statement's [`options`]. There are two sets. The **basic**
-//! metrics count all events by UTC day. The **extended** metrics, which any of the newer options selects, have the same
-//! tables and more, all derived from the rollup [`FACTS`]. Their view `game_metrics` records the [`settings`].
+//! The definitions are SQL [`templates`], filled in from the statement's [`options`]. The metrics of players and
+//! revenue are derived from the rollup [`FACTS`], and the view `game_metrics` records the [`settings`]. A game may
+//! instead have the [`basic`] metrics of an earlier release.
 //!
 //! The views that read a row per player and day, or per event, run in a [`native`] form with the same result. A change
 //! to one of their templates needs the same change there. Shards keep [`summaries`] for most of them.
@@ -14,6 +14,7 @@
 pub(crate) mod native;
 pub mod summaries;
 
+mod basic;
 mod column;
 mod options;
 mod settings;
@@ -25,10 +26,10 @@ use datafusion::{
     prelude::SessionContext,
     sql::sqlparser::{keywords::Keyword, tokenizer::Token},
 };
-use galoo_proto::meta::ViewDefinition;
+use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
 
 use self::{
-    options::{ATTEMPT, BEST, Changes, Options},
+    options::{Changes, Options},
     settings::Settings,
 };
 use crate::{
@@ -38,7 +39,7 @@ use crate::{
     views::NewView,
 };
 
-/// The name of the rollup from which the extended metrics are derived.
+/// The name of the rollup from which the metrics of players and revenue are derived.
 const FACTS: &str = "player_facts";
 
 /// A statement about game metrics.
@@ -46,8 +47,14 @@ const FACTS: &str = "player_facts";
 pub enum Statement {
     /// `CREATE GAME METRICS [WITH (option = 'value', ...)]`
     Create(Vec<MetricObject>),
-    /// `ALTER GAME METRICS [SET (option = 'value', ...)] [RESET (option, ...)]`. The objects are empty unless it is
-    /// [resolved](Self::resolve).
+    /// `CREATE GAME METRICS` in a game that has the basic metrics of an earlier release.
+    Repeat {
+        /// An option of the statement that those metrics do not have with the same value.
+        differing: Option<&'static str>,
+    },
+    /// `CREATE GAME METRICS` without this option, which the game's metrics have.
+    Omit(&'static str),
+    /// `ALTER GAME METRICS [SET (option = 'value', ...)] [RESET (option, ...)]`.
     Alter(Vec<MetricObject>),
     /// `DROP GAME METRICS`
     Drop,
@@ -72,26 +79,13 @@ impl MetricObject {
     }
 }
 
-/// Returns whether `objects` are the extended metrics, which need cluster version 3.
-pub fn are_extended(objects: &[MetricObject]) -> bool {
-    objects.iter().any(|object| object.name() == FACTS)
-}
-
-/// Returns whether `objects` have a funnel of the best attempts, which needs cluster version 4.
-pub fn count_best_attempts(objects: &[MetricObject]) -> bool {
-    let is_best = |view: &NewView| {
-        Settings::parse(&view.query.to_string()).is_some_and(|settings| settings.get(ATTEMPT) == Some(BEST))
-    };
-    matches!(objects.last(), Some(MetricObject::View(view)) if is_best(view))
-}
-
 /// The value of `{is_player}` in the templates: the condition that excludes the pseudo-players, which hold events
 /// without a player. The native forms use `is_player` of the summaries.
 const IS_PLAYER: &str = "player_id !~ '^anonymous-(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])$'";
 
-/// The value of `{has_paid}` in the basic `daily_revenue`. A view without it was stored by an earlier release, and
-/// counts refunds as payers and includes future days.
-const HAS_PAID: &str = "(revenue < 0) IS NOT TRUE";
+/// The way from the basic metrics to today's.
+pub const REPLACE_BASIC: &str = "to replace them, run DROP GAME METRICS first, which loses the days whose events have \
+                                 expired";
 
 /// Returns the query of a view. In a view of the metrics, [`IS_PLAYER`] then also excludes the ids with `prefixes`.
 pub(crate) fn without_entities(view: &ViewDefinition, prefixes: &[String]) -> String {
@@ -101,18 +95,6 @@ pub(crate) fn without_entities(view: &ViewDefinition, prefixes: &[String]) -> St
     // A prefix has no character with a meaning in a SQL string or in a regular expression.
     let widened = IS_PLAYER.replacen("'^", &format!("'^({})|^", prefixes.join("|")), 1);
     view.query.replace(IS_PLAYER, &widened)
-}
-
-/// Returns a rollup of the metrics as release 0.2.0 defined it, which counts pseudo-players and so needs no expression.
-pub fn without_player_filter(rollup: &NewRollup) -> NewRollup {
-    NewRollup { select: rollup.select.replace(&format!(" FILTER (WHERE {IS_PLAYER})"), ""), ..rollup.clone() }
-}
-
-/// Returns `player_scores` of a nested score as release 0.2.0 defined it, which converts the score in its filter.
-pub fn with_converting_filter(rollup: &NewRollup) -> NewRollup {
-    let select = rollup.select.replace(" WHERE json_extract_path_text(", " WHERE CAST(json_extract_path_text(");
-    let select = select.replace("') IS NOT NULL GROUP BY ", "') AS DOUBLE PRECISION) IS NOT NULL GROUP BY ");
-    NewRollup { select, ..rollup.clone() }
 }
 
 /// A statement whose options are not validated yet.
@@ -145,32 +127,31 @@ impl Parsed {
 }
 
 impl Statement {
-    /// Parses a statement. Returns `None` if it is not about game metrics.
+    /// Returns whether `sql` is about game metrics.
     ///
     /// # Errors
-    /// The statement has a syntax error, an unknown option or an invalid option value.
-    pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        Ok(match Parsed::of(sql)? {
-            Some(Parsed::Create(changes)) => Some(Self::Create(templates::objects(&Options::of(&changes, None)?)?)),
-            Some(Parsed::Alter(_)) => Some(Self::Alter(Vec::new())),
-            Some(Parsed::Drop) => Some(Self::Drop),
-            None => None,
-        })
+    /// It is, and has a syntax error or an unknown option.
+    pub fn matches(sql: &str) -> Result<bool, DefineError> {
+        Ok(Parsed::of(sql)?.is_some())
     }
 
-    /// Like [`Self::parse`], but also resolves nested paths, expressions and the table of exchange rates against the
-    /// game of `context`. Its `views` have the options that `ALTER` leaves unchanged.
+    /// Parses a statement, or returns `None` if it is not about game metrics. Nested paths, expressions and the table
+    /// of exchange rates are resolved against the game of `context`. Its `rollups` and `views` have the current options.
     pub async fn resolve(
         context: &SessionContext,
+        rollups: &[Rollup],
         views: &[ViewDefinition],
         sql: &str,
     ) -> Result<Option<Self>, DefineError> {
         let (changes, is_new) = match Parsed::of(sql)? {
             Some(Parsed::Create(changes)) => (changes, true),
             Some(Parsed::Alter(mut changes)) => {
-                let unknown =
-                    "ALTER GAME METRICS needs the extended metrics, whose view game_metrics has their options";
-                changes.add_current(&Settings::of(views).ok_or_else(|| DefineError::View(unknown.to_owned()))?);
+                let unknown = if basic::exist(rollups) {
+                    format!("the basic metrics of an earlier release cannot be altered; {REPLACE_BASIC}")
+                } else {
+                    "ALTER GAME METRICS needs game metrics, whose view game_metrics has their options".to_owned()
+                };
+                changes.add_current(&Settings::of(views).ok_or(DefineError::Metrics(unknown))?);
                 (changes, false)
             }
             Some(Parsed::Drop) => return Ok(Some(Self::Drop)),
@@ -178,6 +159,13 @@ impl Statement {
         };
         let provider = context.table_provider("events").await?;
         let mut options = Options::of(&changes, provider.downcast_ref::<EventsTable>())?;
+        if basic::exist(rollups) {
+            return Ok(Some(Self::Repeat { differing: basic::differing_option(&changes, &options, rollups, views) }));
+        }
+        if let Some(option) = Settings::of(views).and_then(|settings| changes.omitted(&settings)) {
+            return Ok(Some(Self::Omit(option)));
+        }
+        options.check_combinations().map_err(DefineError::Syntax)?;
         if let Some(table) = options.given("rates").map(str::to_owned) {
             let rates = context.table_provider(table.as_str()).await?;
             options.resolve_rates(&rates.schema())?;

@@ -30,7 +30,7 @@ use datafusion::{
 };
 use datafusion_distributed::{NetworkCoalesceExec, NetworkShuffleExec};
 
-use super::{Cluster, SharedSession, parts, players::PlayerColumns, portable};
+use super::{SharedSession, parts, players::PlayerColumns, portable};
 use crate::{analytics::analysis, limits, tables::scan::TableExec};
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -38,7 +38,6 @@ type Plan = Arc<dyn ExecutionPlan>;
 /// An optimizer rule that distributes the scans of remote shards, together with the operators above them.
 pub(super) struct SendFragments {
     pub(super) shared: SharedSession,
-    pub(super) cluster: Arc<dyn Cluster>,
     /// The scanned rows from which an aggregate is shuffled.
     pub(super) shuffle_rows_min: u64,
 }
@@ -161,8 +160,7 @@ impl Planner<'_> {
             _ => None,
         };
         let Some(mut fragment) = extended else { return Ok(None) };
-        let is_portable = portable::calls_known_functions(plan, &self.shared, self.rule.cluster.is_upgraded())?
-            && (fragment.is_same_build || (limits::is_safe_unguarded(plan)? && !analysis::aggregates_timelines(plan)));
+        let is_portable = portable::calls_known_functions(plan, &self.shared)?;
         let Some(own_levels) = portable::expression_levels(plan)?.filter(|_| is_portable) else { return Ok(None) };
 
         // A join is later wrapped in an operator that lets it yield.

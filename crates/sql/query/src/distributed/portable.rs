@@ -16,10 +16,7 @@ use datafusion::{
     physical_plan::{ExecutionPlan, aggregates::AggregateExec},
 };
 
-use crate::{
-    limits,
-    semantics::{aggregates, kernel},
-};
+use crate::limits;
 
 /// Maximum levels of protobuf messages in one expression or type.
 const EXPRESSION_LEVELS_MAX: usize = 66;
@@ -30,23 +27,15 @@ pub(super) const FRAGMENT_LEVELS_MAX: usize = 86;
 /// its budget as one.
 const GROWING_CALLS_MAX: usize = 8;
 
-/// Returns whether other nodes know all functions that an operator calls. A session may define its own, and release
-/// 0.1.0 lacks those of the semantics layer.
-pub(super) fn calls_known_functions(
-    plan: &Arc<dyn ExecutionPlan>,
-    shared: &SessionState,
-    is_upgraded: bool,
-) -> Result<bool> {
+/// Returns whether other nodes know all functions that an operator calls. A session may define its own.
+pub(super) fn calls_known_functions(plan: &Arc<dyn ExecutionPlan>, shared: &SessionState) -> Result<bool> {
     let calls = plan.downcast_ref::<AggregateExec>().map_or(&[][..], AggregateExec::aggr_expr);
-    let mut is_known = calls.iter().map(|call| call.fun().name()).all(|name| {
-        shared.aggregate_functions().contains_key(name) && (is_upgraded || !aggregates::ADDED.contains(&name))
-    });
+    let mut is_known = calls.iter().all(|call| shared.aggregate_functions().contains_key(call.fun().name()));
     is_known &= limits::window_calls(plan).iter().all(|call| is_portable_window(call.as_ref(), shared));
     plan.apply_expressions(&mut |expression| {
         expression.apply(|expression| {
             if let Some(call) = expression.downcast_ref::<ScalarFunctionExpr>() {
-                is_known &= shared.scalar_functions().contains_key(call.name())
-                    && (is_upgraded || ![kernel::CALL, kernel::BUILD].contains(&call.name()));
+                is_known &= shared.scalar_functions().contains_key(call.name());
             }
             Ok(TreeNodeRecursion::Continue)
         })

@@ -45,10 +45,6 @@ struct Node {
 }
 
 impl Cluster for Node {
-    fn is_upgraded(&self) -> bool {
-        true
-    }
-
     fn here(&self) -> NodeId {
         NodeId(self.number)
     }
@@ -269,9 +265,8 @@ async fn analyses_run_on_the_nodes_that_hold_the_players() {
         for sql in others.into_iter().chain([funnel]) {
             assert_eq!(run_query(&fixture.distributed, sql).await, run_query(&fixture.local, sql).await, "{sql}");
         }
-        // An earlier release lacks the aggregate, so it sends its events instead.
         let (_, received) = count_rows(&fixture.distributed, funnel).await;
-        assert_eq!(received < 50, is_same_build, "{received} rows");
+        assert!(received < 50, "{received} rows");
     }
 }
 

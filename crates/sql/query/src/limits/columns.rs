@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::{
-    common::tree_node::{TreeNode, TreeNodeRecursion},
+    common::tree_node::TreeNodeRecursion,
     error::Result,
     logical_expr::Operator,
     physical_expr::{
@@ -25,15 +25,13 @@ use datafusion::{
 };
 
 use super::{
-    BATCH_BYTES_MAX, can_grow,
+    BATCH_BYTES_MAX,
     operator::{Guard, Guards},
     size, window,
 };
 
 /// Maximum number of grouping sets without a guard, which evaluates the aggregate's expressions a second time.
 const UNGUARDED_SETS_MAX: usize = 4;
-/// Maximum number of copies of a stored column in an operator that runs on another node, where it has no guard.
-const REMOTE_COPIES_MAX: usize = 64;
 /// The assumed size of a group's key or aggregate of fixed size.
 const GROUP_VALUE_BYTES: usize = 16;
 
@@ -54,33 +52,6 @@ pub(super) fn add_guards(plan: &Arc<dyn ExecutionPlan>, guards: &mut Guards) -> 
         guards.on_input(0, SetsGuard { values, fixed_bytes, sets: grouping_sets(plan) });
     }
     Ok(())
-}
-
-/// Returns whether an operator is safe to run without guards, as it does on nodes of earlier releases. Its input must come from one
-/// table.
-pub(crate) fn is_safe_unguarded(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
-    let copies = copies(plan)?.into_values().max().unwrap_or(1).saturating_mul(grouping_sets(plan));
-    if copies > REMOTE_COPIES_MAX {
-        return Ok(false);
-    }
-    if copies <= UNGUARDED_SETS_MAX && !plan.is::<FilterExec>() {
-        return Ok(true);
-    }
-    // Stored values are small, but a function below the operator can make them large.
-    let mut grows = false;
-    let is_growing = |expr: &Arc<dyn PhysicalExpr>| -> Result<bool> {
-        Ok(expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| can_grow(call.name())))
-    };
-    plan.apply(|node| {
-        if node.is::<FilterExec>() {
-            return Ok(TreeNodeRecursion::Continue);
-        }
-        node.apply_expressions(&mut |root| {
-            grows |= root.exists(is_growing)?;
-            Ok(TreeNodeRecursion::Continue)
-        })
-    })?;
-    Ok(!grows)
 }
 
 /// Returns whether an operator's output can have larger values of variable size, or more of them, than its input.

@@ -58,8 +58,7 @@ use galoo_storage::alias::Attribution;
 /// With at most this many columns, decoding a whole page is faster than first selecting its matching rows.
 const NARROW_COLUMNS_MAX: usize = 4;
 
-/// The column of the [tie keys](galoo_storage::ties). A scan requests it as sequence numbers under this name, so a node
-/// of an earlier release responds with sequence numbers instead of tie keys.
+/// The column of the [tie keys](galoo_storage::ties). A scan requests it as sequence numbers under this name.
 const TIE_KEY: &str = "~tie";
 
 /// A game's events in one read snapshot.

@@ -318,10 +318,6 @@ impl StateTable {
         }
 
         let views = scan::of_players(&self.views, scan.players.as_ref());
-        // A node of an earlier release would take these columns for the player's id, so this node reads all shards.
-        if scan.columns.iter().any(|column| matches!(column.source(), Source::Kind | Source::Expiry)) {
-            return read(&scan, &views, self.partitions, limit);
-        }
         scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use datafusion::error::{DataFusionError, Result};
 use datafusion_distributed::grpc::BoxCloneSyncChannel;
 use galoo_node::Node;
-use galoo_proto::{ClusterVersion, Keyspace, NodeId};
+use galoo_proto::{Keyspace, NodeId};
 use galoo_query::distributed::Cluster;
 use galoo_storage::view::View;
 
@@ -15,10 +15,6 @@ pub struct NodeCluster(pub Arc<Node>);
 impl Cluster for NodeCluster {
     fn here(&self) -> NodeId {
         self.0.identity().node()
-    }
-
-    fn is_upgraded(&self) -> bool {
-        self.0.local().cluster_version() >= ClusterVersion::V2
     }
 
     fn channel(&self, node: NodeId) -> Result<BoxCloneSyncChannel> {

@@ -32,7 +32,7 @@ pub(crate) fn define_error(error: DefineError) -> SqlError {
         DefineError::Syntax(_) => sqlstate::SYNTAX_ERROR,
         DefineError::Name(_) => sqlstate::INVALID_NAME,
         DefineError::Unsupported(_) | DefineError::Invalid(_) => sqlstate::FEATURE_NOT_SUPPORTED,
-        DefineError::View(_) => sqlstate::INVALID_TABLE_DEFINITION,
+        DefineError::View(_) | DefineError::Metrics(_) => sqlstate::INVALID_TABLE_DEFINITION,
     };
     SqlError { code, message: error.to_string(), hint: None }
 }
@@ -48,7 +48,7 @@ impl NodeSql {
     /// Executes a DDL statement. Returns `None` if Galoo does not support the statement.
     pub(super) async fn define_any(&self, game: &str, sql: &str) -> Result<Option<Defined>, SqlError> {
         let mut warnings = Warnings::new();
-        let tag = if metrics::Statement::parse(sql).map_err(define_error)?.is_some() {
+        let tag = if metrics::Statement::matches(sql).map_err(define_error)? {
             self.define_metrics(game, sql, &mut warnings).await?
         } else if let Some(statement) = entity_kinds::Statement::parse(sql).map_err(define_error)? {
             self.define_entity_kind(game, statement).await?
@@ -149,14 +149,6 @@ impl NodeSql {
                     self.create_view(game, view, replace, false, warnings).await?;
                 }
                 Ok("CREATE VIEW")
-            }
-            // Older cluster versions have no comments, and CASCADE drops no dependent view there.
-            views::Statement::Drop { mut names, if_exists, .. }
-                if self.node.catalog().require_relation_changes().is_err() =>
-            {
-                names.retain(|name| !if_exists || existing.view(name).is_some());
-                self.node.catalog().drop_views(game, names).await.map_err(|error| sql_error(&error))?;
-                Ok("DROP VIEW")
             }
             views::Statement::Drop { names, if_exists, cascade } => {
                 // The statement must not miss a view, even if the meta group is slow.

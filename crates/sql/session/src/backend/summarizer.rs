@@ -8,7 +8,7 @@ use std::{
 };
 
 use galoo_node::{Node, blocking};
-use galoo_proto::{ClusterVersion, Keyspace, ShardId, entity};
+use galoo_proto::{Keyspace, ShardId, entity};
 use galoo_query::metrics::summaries;
 use galoo_storage::{
     Error,
@@ -100,10 +100,6 @@ async fn refresh(
     keyspace: Keyspace,
     stopped: &watch::Receiver<bool>,
 ) -> Result<NextVisit, Error> {
-    // `galoo debug check` of an earlier release would report the rows as corrupt.
-    if node.local().cluster_version() < ClusterVersion::V3 {
-        return Ok(NextVisit::Scheduled);
-    }
     let work = {
         let node = node.clone();
         let stopped = stopped.clone();
@@ -148,8 +144,7 @@ fn for_each<T>(
     let view = view.with_cancel_check(Arc::new(move || step(*stopped.borrow())));
     let views = node.catalog().named_queries(&game.name);
     let prefixes = entity::prefixes(&game.entity_kinds);
-    let version = node.local().cluster_version();
     let reserve = |bytes: usize| step(bytes > MEMORY_BYTES_MAX);
     let cache = node.reads().rollup_cache();
-    summaries::for_each(&view, &views, &prefixes, version, cache, |summary| work(summary, &reserve)).map(Some)
+    summaries::for_each(&view, &views, &prefixes, cache, |summary| work(summary, &reserve)).map(Some)
 }

@@ -67,9 +67,7 @@ impl NodeSql {
     /// Lets this node learn of new lookup tables. Gives up soon, so that a statement that needs none still runs while
     /// the meta group is unavailable.
     pub(super) async fn try_sync_catalog(&self) {
-        if self.node.catalog().require_lookup_tables().is_ok() {
-            let _unavailable = timeout(SYNC_WAIT, self.node.catalog().sync_catalog()).await;
-        }
+        let _unavailable = timeout(SYNC_WAIT, self.node.catalog().sync_catalog()).await;
     }
 
     fn has_leaderboards_table(&self, game: &str) -> bool {
@@ -277,10 +275,7 @@ impl NodeSql {
 
     /// Implements [`WriteBackend::begin_correction`].
     async fn correctable_game(&self, game: &str) -> Result<GameId, SqlError> {
-        self.node.writes().begin_correction(game).await.map_err(|error| match error {
-            NodeError::InvalidState(message) => SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, message),
-            error => sql_error(&error),
-        })
+        self.node.writes().begin_correction(game).await.map_err(|error| sql_error(&error))
     }
 
     /// Implements [`WriteBackend::correction_receipt`].
@@ -308,13 +303,6 @@ impl WriteBackend for NodeSql {
         fn relation<'a, 'b, 'c>(game: &'a str, name: &'b str, scope: &'c SnapshotScope) -> Result<Relation, SqlError>
         => NodeSql::resolve_relation
     );
-
-    fn check_create(&self) -> Result<(), SqlError> {
-        self.node
-            .catalog()
-            .require_lookup_tables()
-            .map_err(|error| SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, error.to_string()))
-    }
 
     forward_async!(
         fn change_tables<'a>(game: &'a str, changes: Vec<LookupChange>) -> Result<(), SqlError>

@@ -1,7 +1,5 @@
-//! `to_char(timestamp, pattern)` with `strftime` patterns such as `%Y`, which release 0.1.0 accepts besides
-//! PostgreSQL's.
-//!
-//! The plans of nodes of that release also call this function with PostgreSQL's patterns.
+//! `to_char(timestamp, pattern)` with `strftime` patterns such as `%Y`, and for times that are text. Stored
+//! views may have both. The semantics layer plans every call that PostgreSQL accepts.
 
 use std::sync::Arc;
 

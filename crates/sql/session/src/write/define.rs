@@ -39,7 +39,7 @@ impl Run<'_> {
         }
         super::relations::check_table_name(table.unqualified())?;
         if !is_temp {
-            self.writer.backend()?.check_create()?;
+            self.writer.backend()?;
         }
         let tag = if matches!(contents, Contents::Columns(_)) { "CREATE TABLE" } else { "CREATE TABLE AS" };
         match self.find(Some(if is_temp { TEMP_SCHEMA } else { PUBLIC }), name).await? {

@@ -113,12 +113,10 @@ fn parts_to_rewrite(parts: &[Part]) -> Vec<Part> {
 }
 
 impl<'a> Writer<'a> {
-    /// Returns the node, or fails if the cluster cannot store large tables.
+    /// Returns the node, or fails if the backend cannot store large tables.
     fn large_table_node(&self) -> Result<&'a Arc<Node>, SqlError> {
         self.backend()?;
-        let node = self.shared.backend.node().ok_or_else(|| unsupported("a large table in this database"))?;
-        node.writes().require_large_tables().map_err(part_error)?;
-        Ok(node)
+        self.shared.backend.node().ok_or_else(|| unsupported("a large table in this database"))
     }
 
     /// Whether a table may become large. Keys are enforced in memory, and a temporary table is no reason to let a

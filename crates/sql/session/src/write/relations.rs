@@ -134,8 +134,6 @@ impl Run<'_> {
     /// Checks an edit against the transaction's definitions, and adds it to the transaction.
     fn add_edit(&self, edit: Edit) -> Result<(), SqlError> {
         self.definitions()?.apply(&edit)?;
-        let supported = self.node()?.catalog().require_relation_changes();
-        supported.map_err(|error| SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, error.to_string()))?;
         self.writer.state(|state| {
             if state.tables.edits.len() >= EDITS_MAX {
                 let message = format!("a transaction may change schemas, names and comments {EDITS_MAX} times");

@@ -85,10 +85,7 @@ pub(super) struct Table {
 /// Returns the error (54000) for a table above [`TABLE_BYTES_MAX`].
 pub(super) fn too_large() -> SqlError {
     SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, format!("a table may hold at most {TABLE_BYTES_MAX} bytes"))
-        .with_hint(
-            "a larger table needs cluster version 3 and the analyst role, and cannot have a primary key or unique \
-             constraint",
-        )
+        .with_hint("a larger table needs the analyst role, and cannot have a primary key or unique constraint")
 }
 
 /// Returns the bytes that an array's values take.

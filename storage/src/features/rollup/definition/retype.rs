@@ -20,7 +20,7 @@ use crate::{
     view::{Catalog, CatalogEntry},
 };
 
-/// The stored width of a group that has one row per distinct float. Requires cluster version 2.
+/// The stored width of a group that has one row per distinct float.
 pub const EACH_FLOAT: Width = Width::FloatWidth(0.0);
 
 /// Returns the types in which `rollup` is to read its properties. Those are the types of `catalog`, except that an
@@ -91,12 +91,6 @@ pub fn next_version(rollup: &Rollup, catalog: &Catalog) -> Option<Rollup> {
         }
     }
     Definition::parse(&next).is_ok().then_some(next)
-}
-
-/// Returns whether release 0.1.0 would reject a definition that [`next_version`] returned at cluster version 1.
-pub fn needs_upgrade(rollup: &Rollup) -> bool {
-    let is_new = |kind: &column::Kind| matches!(kind, column::Kind::Group(group) if group.width == Some(EACH_FLOAT));
-    rollup.columns.iter().filter_map(|column| column.kind.as_ref()).any(is_new)
 }
 
 /// Gives the inputs of each expression their current types, and the expression the resulting type. Returns `None` if an

@@ -9,7 +9,7 @@
 //! apply locally again, until the next split. The old version keeps serving the buckets that have lost events to
 //! retention, so those cannot be corrected ([`correctable_from`]).
 //!
-//! A [deletion](crate::deletion) needs the same after a split, and always before cluster version 4. Until the new
+//! A [deletion](crate::deletion) needs the same after a split, and always in a format before 13. Until the new
 //! version exists, readers use a transient one ([`crate::rollup::definition::drift`]).
 //!
 //! After a split, so does a rollup that resolves [aliases](super::aliases).

@@ -33,18 +33,6 @@ const BYTES_MAX: usize = 2 << 20;
 pub trait RemoteFolds: Send + Sync {
     /// Calls [`fold_for_peer`] on the remote node. Also returns `None` if the response does not arrive in time.
     fn fold(&self, keyspace: Keyspace, rollup: RollupId, seqs: RangeInclusive<u64>) -> Option<FoldedCells>;
-
-    /// Returns whether the remote node can run the scans of the game metrics.
-    fn scans_metrics(&self) -> bool {
-        false
-    }
-}
-
-impl View {
-    /// Returns whether the node that holds the shard can run the scans of the game metrics.
-    pub fn scans_metrics(&self) -> bool {
-        self.remote_folds().is_none_or(|there| there.scans_metrics())
-    }
 }
 
 /// Folds the events in `seqs` into cells of a rollup's narrowest tier. Returns `None` if the requesting node must fold

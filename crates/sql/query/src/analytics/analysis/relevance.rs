@@ -54,8 +54,7 @@ impl ScalarUDFImpl for Relevant {
         Ok(condition)
     }
 
-    /// Makes the condition an ordinary filter, unless it will reach the scan and narrow the event types there. No
-    /// operator then calls the function, which earlier releases lack.
+    /// Makes the condition an ordinary filter, unless it will reach the scan and narrow the event types there.
     fn simplify(&self, mut args: Vec<Expr>, _: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let reaches_scan =
             args.iter().all(|condition| !condition.is_volatile() && !condition.contains_scalar_subquery());

@@ -234,13 +234,11 @@ async fn the_count_follows_appends_compaction_and_retention() {
 
 #[tokio::test]
 async fn game_metrics_precede_their_events_and_omit_mistyped_values() {
-    for (column, values, revenue) in
-        [("x", r#"5 "free" 10"#, "15"), ("x.amount", r#"{"amount":5} {"amount":"free"} {"amount":10}"#, "15.0")]
-    {
+    for (column, values) in [("x", r#"5 "free" 10"#), ("x.amount", r#"{"amount":5} {"amount":"free"} {"amount":10}"#)] {
         let mut world = empty();
         let options = format!("price = '{column}', score = '{column}', item = 'item', level = 'level'");
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        let resolved = metrics::Statement::resolve(&world.context(), &[], &sql).await.expect("parses");
+        let resolved = metrics::Statement::resolve(&world.context(), &[], &[], &sql).await.expect("parses");
         let Some(metrics::Statement::Create(parts)) = resolved else { panic!("{sql} creates nothing") };
         for (id, part) in (1..).zip(parts) {
             match part {
@@ -250,19 +248,7 @@ async fn game_metrics_precede_their_events_and_omit_mistyped_values() {
         }
         assert_eq!(read(&world, "SELECT revenue FROM daily_revenue").await.0, "");
         append(&mut world, values);
-        assert_reads(&world, "SELECT revenue FROM daily_revenue", revenue, 1, column).await;
+        assert_reads(&world, "SELECT revenue, unconverted FROM daily_revenue", "15.0 1", 0, column).await;
         assert_reads(&world, "SELECT score = 10 FROM leaderboard", "true", 1, column).await;
     }
-}
-
-#[tokio::test]
-async fn the_score_rollup_of_an_earlier_release_is_recognized() {
-    let sql = "CREATE GAME METRICS WITH (score = 'data.points')";
-    let resolved = metrics::Statement::resolve(&empty().context(), &[], sql).await.expect("parses");
-    let Some(metrics::Statement::Create(parts)) = resolved else { panic!("{sql} creates nothing") };
-    let Some(MetricObject::Rollup(scores)) = parts.iter().find(|part| part.name() == "player_scores") else {
-        panic!("no rollup")
-    };
-    let filter = r#"WHERE CAST(json_extract_path_text("data", 'points') AS DOUBLE PRECISION) IS NOT NULL GROUP BY"#;
-    assert!(!scores.select.contains(filter) && metrics::with_converting_filter(scores).select.contains(filter));
 }

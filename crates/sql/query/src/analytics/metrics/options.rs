@@ -41,7 +41,7 @@ enum Kind {
 /// The name, type and default value of an option.
 type Declaration = (&'static str, Kind, Option<&'static str>);
 
-const BASIC: [Declaration; 12] = [
+const DECLARATIONS: [Declaration; 27] = [
     ("login", Kind::Types, Some("login")),
     ("logout", Kind::Types, Some("logout")),
     ("session_gap", Kind::Span, Some("30 minutes")),
@@ -54,10 +54,6 @@ const BASIC: [Declaration; 12] = [
     ("level_complete", Kind::Types, Some("level_complete")),
     ("score", Kind::Column, None),
     ("funnel", Kind::Types, None),
-];
-
-/// The options that select the extended metrics.
-const EXTENDED: [Declaration; 15] = [
     ("time_zone", Kind::Zone, Some("UTC")),
     ("country", Kind::Column, None),
     ("platform", Kind::Column, None),
@@ -90,7 +86,7 @@ const REQUIREMENTS: [(&str, &str); 7] = [
     ("rates", "price_currency"),
 ];
 
-/// The events that support staff cause. They are passive in the extended metrics, unless `active` lists them.
+/// The events that support staff cause. They are passive, unless `active` lists them.
 const SUPPORT_TYPES: [&str; 2] = [CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE];
 
 /// Maximum number of event types in one option, and therefore of steps in a funnel.
@@ -98,13 +94,9 @@ const TYPES_MAX: usize = 20;
 /// Maximum length of a currency's code or a table's name, in bytes.
 const NAME_BYTES_MAX: usize = 127;
 
-fn declarations() -> impl Iterator<Item = Declaration> {
-    BASIC.into_iter().chain(EXTENDED)
-}
-
 /// Returns the names of all options.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    declarations().map(|(name, ..)| name)
+    DECLARATIONS.into_iter().map(|(name, ..)| name)
 }
 
 /// Returns `text` as a SQL string.
@@ -163,6 +155,21 @@ impl Changes {
         }
     }
 
+    /// Returns the options that the statement names.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.0.keys().copied()
+    }
+
+    /// Returns an option that the statement does not name, although its current value is not the default.
+    pub(super) fn omitted(&self, settings: &Settings) -> Option<&'static str> {
+        let mut current = Self::default();
+        current.add_current(settings);
+        let is_omitted = |(name, _, default): &Declaration| {
+            !self.0.contains_key(name) && current.0[name].as_deref().is_some_and(|value| Some(value) != *default)
+        };
+        DECLARATIONS.into_iter().find(is_omitted).map(|(name, ..)| name)
+    }
+
     /// Adds the current value of each option that the statement does not name.
     pub(super) fn add_current(&mut self, settings: &Settings) {
         for name in names() {
@@ -188,7 +195,6 @@ pub(super) struct Options {
     given: BTreeMap<&'static str, String>,
     /// Each value as a SQL fragment.
     sql: BTreeMap<&'static str, String>,
-    pub(super) is_extended: bool,
     /// Whether the table of exchange rates has the column `valid_from`.
     pub(super) has_dated_rates: bool,
 }
@@ -197,19 +203,14 @@ impl Options {
     /// Validates the options of a statement. Nested paths and expressions in columns need `events`.
     pub(super) fn of(changes: &Changes, events: Option<&EventsTable>) -> Result<Self, DefineError> {
         let mut options = Self::default();
-        for (name, kind, default) in declarations() {
-            let given = changes.0.get(name);
-            options.is_extended |= given.is_some() && EXTENDED.iter().any(|(extended, ..)| *extended == name);
-            match (given, default) {
+        for (name, kind, default) in DECLARATIONS {
+            match (changes.0.get(name), default) {
                 (Some(Some(value)), _) => options.set(name, kind, value, events)?,
                 (_, Some(value)) => options.set(name, kind, value, None)?,
                 _ => {}
             }
         }
-        if options.is_extended {
-            options.check_combinations().map_err(DefineError::Syntax)?;
-            options.make_support_passive();
-        }
+        options.make_support_passive();
         Ok(options)
     }
 
@@ -274,8 +275,8 @@ impl Options {
         Ok(())
     }
 
-    /// Returns why the options of the extended metrics do not fit together.
-    fn check_combinations(&self) -> Result<(), String> {
+    /// Returns why the options do not fit together.
+    pub(super) fn check_combinations(&self) -> Result<(), String> {
         for (option, required) in REQUIREMENTS {
             if self.given(option).is_some() && self.given(required).is_none() {
                 return Err(format!("option {option:?} requires the option {required:?}"));

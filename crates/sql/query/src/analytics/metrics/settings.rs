@@ -1,4 +1,4 @@
-//! The view `game_metrics`, whose one row records the options of the extended metrics.
+//! The view `game_metrics`, whose one row records the options of the metrics.
 //!
 //! Clients query it to learn the time zone, the currency and the dimensions. The native forms read its stored text.
 
@@ -44,7 +44,7 @@ impl Settings {
         Self::parse(&view.query)
     }
 
-    pub(super) fn parse(query: &str) -> Option<Self> {
+    fn parse(query: &str) -> Option<Self> {
         let query = syntax::parser(query).ok()?.parse_query().ok()?;
         let SetExpr::Select(select) = query.body.as_ref() else { return None };
         let mut values = BTreeMap::new();

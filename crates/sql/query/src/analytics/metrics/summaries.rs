@@ -2,7 +2,7 @@
 
 use std::slice;
 
-use galoo_proto::{ClusterVersion, meta::ViewDefinition};
+use galoo_proto::meta::ViewDefinition;
 use galoo_storage::{
     Result,
     properties::ColumnType,
@@ -11,7 +11,7 @@ use galoo_storage::{
         definition::versions::RollupVersions,
         maintain::rebuild,
         read::cache::RollupCache,
-        summary::{DAY_MS, Subject, Summary},
+        summary::{Subject, Summary},
     },
     view::View,
 };
@@ -21,34 +21,27 @@ use super::{FACTS, native};
 /// A rollup with a cell per player and day, from which metrics are derived.
 pub(super) struct Base {
     pub(super) rollup: RollupVersions,
-    pub(super) is_extended: bool,
 }
 
 impl Base {
     /// Returns `None` if the game has no metrics.
     pub(super) fn of(shards: &[View]) -> Result<Option<Self>> {
-        if let Some((rollup, _)) = RollupVersions::of_table(shards, FACTS)?
-            && shards[0].rollup(rollup.newest.id)?.is_some_and(|stored| stored.is_metric)
-        {
-            return Ok(Some(Self { rollup, is_extended: true }));
-        }
-        let days = RollupVersions::of_table(shards, "player_days")?.map(|(rollup, _)| rollup);
-        Ok(days.filter(|days| counts_player_days(&days.newest)).map(|rollup| Self { rollup, is_extended: false }))
+        Self::named(shards, FACTS)
+    }
+
+    fn named(shards: &[View], name: &str) -> Result<Option<Self>> {
+        let Some((rollup, _)) = RollupVersions::of_table(shards, name)? else { return Ok(None) };
+        let is_metric = shards[0].rollup(rollup.newest.id)?.is_some_and(|stored| stored.is_metric);
+        Ok(is_metric.then_some(Self { rollup }))
     }
 
     /// Returns the rollup of the scores and their type, if all its versions take them from a numeric property. The
     /// mistyped values of an expression are counted only by reading all cells.
     pub(super) fn of_scores(shards: &[View]) -> Result<Option<(Self, ColumnType)>> {
-        for (name, is_extended) in [("score_facts", true), ("player_scores", false)] {
-            if let Some((rollup, _)) = RollupVersions::of_table(shards, name)?
-                && shards[0].rollup(rollup.newest.id)?.is_some_and(|stored| stored.is_metric)
-            {
-                let of_all = |newest: &ColumnType| rollup.earlier.iter().all(|old| score_type(old) == Some(*newest));
-                let score_type = score_type(&rollup.newest).filter(of_all);
-                return Ok(score_type.map(|score_type| (Self { rollup, is_extended }, score_type)));
-            }
-        }
-        Ok(None)
+        let Some(base) = Self::named(shards, "score_facts")? else { return Ok(None) };
+        let of_all = |newest: &ColumnType| base.rollup.earlier.iter().all(|old| score_type(old) == Some(*newest));
+        let score_type = score_type(&base.rollup.newest).filter(of_all);
+        Ok(score_type.map(|score_type| (base, score_type)))
     }
 
     /// Returns whether the rollup's rows are the cells of its newest version and of those that have ended.
@@ -56,24 +49,12 @@ impl Base {
         for (shard, version) in
             shards.iter().flat_map(|shard| self.rollup.earlier.iter().map(move |version| (shard, version)))
         {
-            // Release 0.3.0 would scan only the newest version.
-            let is_other_build = shard.remote_location().is_some_and(|remote| !remote.is_same_build);
-            if is_other_build || shard.rollup(version.id)?.is_none_or(|stored| stored.ends_ms.is_none()) {
+            if shard.rollup(version.id)?.is_none_or(|stored| stored.ends_ms.is_none()) {
                 return Ok(false);
             }
         }
         Ok(!rebuild::misses_deletions(shards, self.rollup.newest.id)?)
     }
-}
-
-/// Returns whether a rollup counts all events by player and UTC day, and retains all days.
-fn counts_player_days(definition: &Definition) -> bool {
-    definition.groups.len() == 1
-        && definition.groups_by_player()
-        && definition.event_types.is_none()
-        && definition.predicates.is_empty()
-        && definition.groups_max.is_none()
-        && definition.tiers.first().is_some_and(|tier| tier.bucket_ms == DAY_MS && tier.retention_ms.is_none())
 }
 
 fn score_type(definition: &Definition) -> Option<ColumnType> {
@@ -89,27 +70,22 @@ pub fn for_each<T>(
     shard: &View,
     views: &[ViewDefinition],
     entity_prefixes: &[String],
-    version: ClusterVersion,
     cache: &RollupCache,
     work: impl Fn(&Summary<'_>) -> T,
 ) -> Result<Vec<T>> {
     let shards = slice::from_ref(shard);
     let Some(base) = Base::of(shards)? else { return Ok(Vec::new()) };
-    let rules = native::session_rules(views, base.is_extended);
-    let funnel = native::funnel_options(views, base.is_extended);
+    let rules = native::session_rules(views);
+    let funnel = native::funnel_options(views);
 
     let days = base.has_current_cells(shards)?.then_some(Subject::Days);
-    let subjects = days.into_iter().chain(rules.as_ref().map(Subject::Sessions));
-    let mut wanted: Vec<_> = subjects.map(|subject| (base.rollup.newest.id, subject)).collect();
-    if version >= ClusterVersion::V4 {
-        wanted.extend(funnel.as_ref().map(|funnel| (base.rollup.newest.id, Subject::Funnel(funnel))));
-        let activity = rules.as_ref().filter(|_| base.is_extended && native::has_view(views, native::MINUTES));
-        wanted.extend(activity.map(|rules| (base.rollup.newest.id, Subject::Activity(rules))));
-        if let Some((scores, _)) = Base::of_scores(shards)?
-            && scores.has_current_cells(shards)?
-        {
-            wanted.push((scores.rollup.newest.id, Subject::Scores));
-        }
+    let activity = rules.as_ref().filter(|_| native::has_view(views, native::MINUTES)).map(Subject::Activity);
+    let subjects = [days, rules.as_ref().map(Subject::Sessions), funnel.as_ref().map(Subject::Funnel), activity];
+    let mut wanted: Vec<_> = subjects.into_iter().flatten().map(|subject| (base.rollup.newest.id, subject)).collect();
+    if let Some((scores, _)) = Base::of_scores(shards)?
+        && scores.has_current_cells(shards)?
+    {
+        wanted.push((scores.rollup.newest.id, Subject::Scores));
     }
 
     let open = |(rollup, subject)| Summary::open(shard, rollup, entity_prefixes, subject, cache);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use galoo_storage::rollup::summary::days::DIMENSIONS;
 
 use super::{
-    HAS_PAID, IS_PLAYER, MetricObject, column,
+    IS_PLAYER, MetricObject, column,
     options::{self, ATTEMPT, BEST, Options},
     settings,
 };
@@ -21,9 +21,10 @@ use crate::{
 /// A SQL template with the options that it requires.
 type Template = (&'static [&'static str], &'static str);
 
-const BASIC: [Template; 10] = [
+const TEMPLATES: [Template; 11] = [
     (&[], include_str!("activity.sql")),
     (&[], include_str!("sessions.sql")),
+    (&[], include_str!("minutes.sql")),
     (&[], include_str!("concurrent_players.sql")),
     (&["price"], include_str!("revenue.sql")),
     (&["item"], include_str!("items.sql")),
@@ -31,20 +32,6 @@ const BASIC: [Template; 10] = [
     (&["level"], include_str!("level_days.sql")),
     (&["level"], include_str!("levels.sql")),
     (&["score"], include_str!("scores.sql")),
-    (&["score"], include_str!("leaderboard.sql")),
-];
-
-const EXTENDED: [Template; 11] = [
-    (&[], include_str!("extended/activity.sql")),
-    (&[], include_str!("extended/sessions.sql")),
-    (&[], include_str!("extended/minutes.sql")),
-    (&[], include_str!("concurrent_players.sql")),
-    (&["price"], include_str!("extended/revenue.sql")),
-    (&["item"], include_str!("extended/items.sql")),
-    (&["item", "price"], include_str!("extended/item_revenue.sql")),
-    (&["level"], include_str!("extended/level_days.sql")),
-    (&["level"], include_str!("levels.sql")),
-    (&["score"], include_str!("extended/scores.sql")),
     (&["score"], include_str!("leaderboard.sql")),
 ];
 
@@ -57,8 +44,7 @@ struct Fragments(BTreeMap<&'static str, String>);
 /// Returns the rollups and views to create for these options.
 pub(super) fn objects(options: &Options) -> Result<Vec<MetricObject>, DefineError> {
     let fragments = Fragments::of(options);
-    let templates: &[Template] = if options.is_extended { &EXTENDED } else { &BASIC };
-    let wanted = templates.iter().filter(|(needs, _)| needs.iter().all(|option| options.given(option).is_some()));
+    let wanted = TEMPLATES.iter().filter(|(needs, _)| needs.iter().all(|option| options.given(option).is_some()));
     let lines = wanted.flat_map(|(_, sql)| sql.lines()).filter(|line| !line.trim_start().starts_with("--"));
     let script = lines.collect::<Vec<_>>().join("\n");
     let statements = script.split(';').filter(|sql| !sql.trim().is_empty()).map(|sql| fragments.fill(sql));
@@ -68,9 +54,8 @@ pub(super) fn objects(options: &Options) -> Result<Vec<MetricObject>, DefineErro
     });
 
     // The settings come last, so that their presence shows that all other objects exist.
-    let settings =
-        options.is_extended.then(|| settings::statement(options, fragments.fill("{is_active}{and_counted}")));
-    statements.chain(funnel).chain(settings).map(|sql| object(&sql)).collect()
+    let settings = settings::statement(options, fragments.fill("{is_active}{and_counted}"));
+    statements.chain(funnel).chain([settings]).map(|sql| object(&sql)).collect()
 }
 
 impl Fragments {
@@ -78,14 +63,11 @@ impl Fragments {
         let mut fragments =
             Self(options::names().filter_map(|name| Some((name, options.sql(name)?.to_owned()))).collect());
         fragments.0.insert("is_player", IS_PLAYER.to_owned());
-        fragments.0.insert("has_paid", HAS_PAID.to_owned());
         fragments.0.extend(options.sql("score").map(|score| ("raw_score", column::unconverted(score).to_owned())));
-        if options.is_extended {
-            fragments.define_days(options);
-            fragments.define_amounts(options);
-            fragments.define_facts(options);
-            fragments.define_rates(options);
-        }
+        fragments.define_days(options);
+        fragments.define_amounts(options);
+        fragments.define_facts(options);
+        fragments.define_rates(options);
         fragments
     }
 

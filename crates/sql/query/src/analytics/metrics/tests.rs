@@ -1,6 +1,11 @@
-//! Tests of the statement and of the basic metrics.
+//! Tests of the statement, and of the stored SQL of the metrics.
 
-use galoo_proto::{command::command::Body, rollup::Rollup, value::EntityKind};
+use galoo_proto::{
+    access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE},
+    command::command::Body,
+    rollup::Rollup,
+    value::EntityKind,
+};
 use proptest::prelude::*;
 
 use super::*;
@@ -12,9 +17,13 @@ use crate::{
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
 
+async fn resolve(world: &Fixture, sql: &str) -> Result<Option<Statement>, DefineError> {
+    Statement::resolve(&world.context(), &[], &[], sql).await
+}
+
 /// Creates the rollups and views of a `CREATE GAME METRICS` statement in the fixture.
 async fn with_metrics(world: &mut Fixture, sql: &str) {
-    let Some(Statement::Create(parts)) = Statement::parse(sql).expect("parses") else { panic!("{sql} makes none") };
+    let Some(Statement::Create(parts)) = resolve(world, sql).await.expect("parses") else { panic!("{sql} makes none") };
     for (id, part) in (1..).zip(parts) {
         match part {
             MetricObject::Rollup(rollup) => world.create_rollup(id, &rollup).await.expect("a rollup"),
@@ -122,9 +131,9 @@ async fn money_levels_scores_and_funnels_are_counted() {
         (
             "SELECT player_id, purchases, revenue FROM player_revenue",
             vec![
-                vec!["user1.comcast.com", "156", "2808"],
-                vec!["user2.att.com", "156", "1248"],
-                vec!["user2.comcast.com", "52", "260"],
+                vec!["user1.comcast.com", "156", "2808.0"],
+                vec!["user2.att.com", "156", "1248.0"],
+                vec!["user2.comcast.com", "52", "260.0"],
             ],
         ),
         (
@@ -138,7 +147,7 @@ async fn money_levels_scores_and_funnels_are_counted() {
             "SELECT guild, sum(members) FROM events WHERE members <> 0 GROUP BY 1",
             vec![vec!["grubs", "156"], vec!["house_stark", "52"], vec!["secret_club", "104"]],
         ),
-        ("SELECT players, payers, purchases, revenue FROM daily_revenue", vec![vec!["9", "3", "364", "4316"]]),
+        ("SELECT players, payers, purchases, revenue FROM daily_revenue", vec![vec!["9", "3", "364", "4316.0"]]),
         (
             "SELECT round(arpdau, 2), round(arppu, 2), round(conversion, 2) FROM daily_revenue",
             vec![vec!["479.56", "1438.67", "33.33"]],
@@ -173,11 +182,23 @@ async fn pseudo_players_add_events_and_revenue_but_no_players() {
         ("SELECT purchases, buyers FROM item_sales ORDER BY day", vec![vec!["2", "1"], vec!["1", "0"]]),
         (
             "SELECT players, payers, revenue FROM daily_revenue ORDER BY day",
-            vec![vec!["1", "1", "10"], vec!["0", "0", "5"]],
+            vec![vec!["1", "1", "10.0"], vec!["0", "0", "5.0"]],
         ),
     ] {
         let found = world.ordered(sql).await;
         assert_eq!(found.iter().map(|row| cells(row)).collect::<Vec<_>>(), expected, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn the_events_of_support_tools_make_no_player_active() {
+    let mut world = Fixture::empty();
+    let of_support = [("bob", ROLLBACK_EVENT_TYPE), ("cid", CELL_EDIT_EVENT_TYPE), ("ann", ROLLBACK_EVENT_TYPE)];
+    world.append(of_support.map(|(player, kind)| event(player, DAY_MS, kind, "")).to_vec());
+    world.append(vec![event("ann", 0, "play", "")]);
+    with_metrics(&mut world, "CREATE GAME METRICS").await;
+    for sql in ["SELECT sum(players) FROM daily_players", "SELECT count(*) FROM sessions"] {
+        assert_eq!(cells(&world.rows(sql).await[0]), ["1"], "{sql}");
     }
 }
 
@@ -187,11 +208,10 @@ async fn the_metrics_ignore_the_events_of_entities() {
     let mut world = Fixture::empty();
     let buy = |player: &str| event(player, 5, "purchase", r#"{"item":"gem","price":5}"#);
     world.append(vec![buy("ann"), buy("guild:1"), buy("guild:2")]);
-    // A gap in months makes `sessions` run as its stored SQL.
     let options = "price = 'price', item = 'item', level = 'price', level_start = 'purchase', score = 'price', \
-                   funnel = 'purchase', session_gap = '1 month'";
+funnel = 'purchase'";
     let sql = format!("CREATE GAME METRICS WITH ({options})");
-    let Ok(Some(Statement::Create(parts))) = Statement::parse(&sql) else { panic!("no metrics") };
+    let Ok(Some(Statement::Create(parts))) = resolve(&world, &sql).await else { panic!("no metrics") };
     for (id, part) in (1..).zip(parts) {
         match part {
             MetricObject::Rollup(new) => {
@@ -230,41 +250,93 @@ async fn the_metrics_ignore_the_events_of_entities() {
     }
 }
 
-#[test]
-fn the_rollups_of_an_earlier_release_are_recognized() {
-    let Ok(Some(Statement::Create(parts))) = Statement::parse("CREATE GAME METRICS WITH (item = 'item')") else {
-        panic!("no metrics")
+/// The definitions have the forms that release 0.4.0 stored.
+#[tokio::test]
+async fn a_game_keeps_its_basic_metrics_unless_the_options_differ() {
+    let rollup = |name: &str, statement: &str| Rollup {
+        name: name.to_owned(),
+        statement: statement.to_owned(),
+        is_metric: true,
+        ..Rollup::default()
     };
-    let Some(MetricObject::Rollup(sales)) = parts.last() else { panic!("no rollup") };
-    assert!(sales.select.contains("FILTER"));
-    assert!(without_player_filter(sales).select.contains("count(DISTINCT player_id) AS buyers"));
+    let rollups = [
+        rollup("player_days", "count(*) AS events"),
+        rollup("player_purchases", r#"sum("price") AS revenue FROM events WHERE event_type IN ('buy', 'gift')"#),
+    ];
+    let query = "event_type IN ('login') AND lead(event_type) IN ('logout') > before + INTERVAL '1 month'".to_owned();
+    let views = [ViewDefinition { name: "sessions".to_owned(), query, is_metric: true, ..ViewDefinition::default() }];
+    let mut world = Fixture::empty();
+    world.append(vec![event("ann", 1, "buy", r#"{"price":1,"cost":1}"#)]);
+    let context = world.context();
+
+    for (options, differing) in [
+        ("", None),
+        (", price = 'price', purchase = 'buy, gift'", None),
+        (", price = 'price', purchase = 'buy'", Some("purchase")),
+        (", price = 'cost', purchase = 'buy, gift'", Some("price")),
+        (", login = 'enter'", Some("login")),
+        (", score = 'price'", Some("score")),
+        (", time_zone = 'UTC'", Some("time_zone")),
+    ] {
+        let sql = format!("CREATE GAME METRICS WITH (session_gap = '1 month'{options})");
+        let resolved = Statement::resolve(&context, &rollups, &views, &sql).await.expect("is valid");
+        assert_eq!(resolved, Some(Statement::Repeat { differing }), "{sql}");
+    }
+    let altered = Statement::resolve(&context, &rollups, &views, "ALTER GAME METRICS RESET (price)").await;
+    assert!(altered.expect_err("is refused").to_string().contains("DROP GAME METRICS"));
+
+    for (options, differing) in [("", None), ("WITH (session_gap = '1 month')", Some("login"))] {
+        let without_sessions =
+            Statement::resolve(&context, &rollups, &[], &format!("CREATE GAME METRICS {options}")).await;
+        assert_eq!(without_sessions.expect("is valid"), Some(Statement::Repeat { differing }));
+    }
 }
 
-#[test]
-fn options_are_checked() {
-    let parse = |sql: &str| Statement::parse(sql);
-    assert!(matches!(parse("drop game metrics"), Ok(Some(Statement::Drop))));
-    assert!(matches!(parse("CREATE GAME METRICS WITH (login = 'it''s', session_gap = '1 hour')"), Ok(Some(_))));
-    assert!(matches!(parse("CREATE ROLLUP game AS SELECT 1"), Ok(None)));
+#[tokio::test]
+async fn repeating_the_statement_resets_no_option() {
+    for (option, value) in [("session_gap", "1 minute"), ("score", "points"), ("funnel", "a, b"), ("passive", "gift")] {
+        let mut world = Fixture::empty();
+        world.append(vec![event("ann", 1, "a", r#"{"points":1}"#)]);
+        let create = format!("CREATE GAME METRICS WITH ({option} = '{value}')");
+        with_metrics(&mut world, &create).await;
+        world.views.iter_mut().for_each(|view| view.is_metric = true);
+
+        let repeat = async |sql: &str| Statement::resolve(&world.context(), &[], &world.views, sql).await.expect(sql);
+        assert_eq!(repeat("CREATE GAME METRICS").await, Some(Statement::Omit(option)));
+        assert!(matches!(repeat(&create).await, Some(Statement::Create(_))), "{create}");
+    }
+}
+
+#[tokio::test]
+async fn options_are_checked() {
+    let mut world = Fixture::empty();
+    world.put("p0", &[("s", "gold", 1)]);
+    let parse = async |sql: &str| resolve(&world, sql).await;
+    assert!(matches!(parse("drop game metrics").await, Ok(Some(Statement::Drop))));
+    assert!(matches!(parse("CREATE GAME METRICS WITH (login = 'it''s', session_gap = '1 hour')").await, Ok(Some(_))));
+    assert!(matches!(parse("CREATE ROLLUP game AS SELECT 1").await, Ok(None)));
     for options in [
         "x = 'y'",
         "login = ''",
         "funnel = 'a, b, a'",
         "login = 'a', login = 'b'",
         "session_gap = 'soon'",
+        "session_gap = '1 month'",
+        "login = 'a, b', logout = 'b'",
         "price = 5",
         "",
     ] {
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        assert!(matches!(parse(&sql), Err(DefineError::Syntax(_))), "{options}");
+        assert!(matches!(parse(&sql).await, Err(DefineError::Syntax(_))), "{options}");
     }
     // Option values are not expanded as placeholders or interpreted as SQL.
     let Ok(Some(Statement::Create(parts))) =
-        parse("CREATE GAME METRICS WITH (login = '{logout}', logout = 'a''); DROP')")
+        parse("CREATE GAME METRICS WITH (login = '{logout}', logout = 'a''); DROP')").await
     else {
         panic!("no metrics")
     };
-    assert_eq!(parts.len(), 6);
+    let Ok(Some(Statement::Create(plain))) = parse("CREATE GAME METRICS").await else { panic!("no metrics") };
+    assert!(parts.iter().map(MetricObject::name).eq(plain.iter().map(MetricObject::name)));
 }
 
 proptest! {
@@ -324,6 +396,7 @@ proptest! {
         let count = |is: &dyn Fn(usize) -> bool| (0..5).filter(|player| is(*player)).count() as i64;
         let all = events.iter().map(|(_, at, _)| at / 1_440);
         let days = all.clone().min().expect("a day")..=all.max().expect("a day");
+        let days = days.filter(|day| count(&|player| active(player, *day..day + 1)) > 0);
         let expected: Vec<_> = days.map(|day| vec![
             day,
             count(&|player| active(player, day..day + 1)),

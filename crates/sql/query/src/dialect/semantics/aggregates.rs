@@ -17,8 +17,8 @@ use datafusion::{
 pub(crate) use self::sum::checked_sum;
 pub(super) use self::{distinct_key::distinct_key, sliding::sliding};
 
-/// The aggregates that release 0.1.0 does not have.
-pub(crate) const ADDED: [&str; 7] = [
+/// The names of the aggregates of intervals, and then of the ordered sets.
+const NAMES: [&str; 7] = [
     "interval_sum",
     "interval_avg",
     "interval_min",

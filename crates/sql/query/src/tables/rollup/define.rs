@@ -50,6 +50,9 @@ pub enum DefineError {
     /// The view's definition is invalid.
     #[error("cannot create view: {0}")]
     View(String),
+    /// The game has no metrics that the statement can change.
+    #[error("{0}")]
+    Metrics(String),
     /// DataFusion cannot plan the SELECT.
     #[error(transparent)]
     Plan(#[from] DataFusionError),

@@ -2,7 +2,7 @@
 
 use galoo_node::NodeError;
 use galoo_pgtypes::sqlstate;
-use galoo_proto::{ClusterVersion, GameId, rollup::Rollup};
+use galoo_proto::{GameId, rollup::Rollup};
 use galoo_query::metrics::{self, MetricObject, Statement};
 use galoo_storage::rollup::{Definition, FORMAT_VERSION, definition::versions, maintain::rebuild};
 
@@ -29,12 +29,32 @@ impl NodeSql {
         let has_expired = snapshot.shards.iter().any(|shard| shard.state().events_from_ms > 0);
         let views = snapshot.views.clone();
         let context = self.context_of(game, snapshot)?;
-        let resolved = Statement::resolve(&context, &views, sql).await.map_err(define_error)?;
+        let resolved = Statement::resolve(&context, &self.rollups(game), &views, sql).await.map_err(define_error)?;
         drop(context);
         match resolved {
             Some(Statement::Create(parts)) => {
                 self.put_metrics(game, parts, false, warnings).await?;
                 Ok("CREATE GAME METRICS")
+            }
+            Some(Statement::Repeat { differing: Some(option) }) => {
+                let message = format!(
+                    "the basic metrics of an earlier release already exist, and differ in the option {option:?} or \
+                     lack its view"
+                );
+                Err(SqlError::new(sqlstate::DUPLICATE_TABLE, message).with_hint(metrics::REPLACE_BASIC))
+            }
+            Some(Statement::Repeat { differing: None }) => {
+                warnings.insert(format!(
+                    "the game keeps the basic metrics of an earlier release, which are slower and count the events of \
+                     support tools as activity; {}",
+                    metrics::REPLACE_BASIC
+                ));
+                Ok("CREATE GAME METRICS")
+            }
+            Some(Statement::Omit(option)) => {
+                let message =
+                    format!("the game metrics already exist with the option {option:?}, which the statement omits");
+                Err(SqlError::new(sqlstate::DUPLICATE_TABLE, message).with_hint(ALTER_HINT))
             }
             Some(Statement::Alter(parts)) => {
                 self.put_metrics(game, parts, true, warnings).await?;
@@ -71,14 +91,6 @@ impl NodeSql {
         may_alter: bool,
         warnings: &mut Warnings,
     ) -> Result<(), SqlError> {
-        if metrics::are_extended(&parts) {
-            let required = self.node.local().require_version(ClusterVersion::V3, "this option of the game metrics");
-            required.map_err(|error| sql_error(&error))?;
-        }
-        if may_alter || metrics::count_best_attempts(&parts) {
-            let feature = if may_alter { "ALTER GAME METRICS" } else { "the option funnel_attempt" };
-            self.node.local().require_version(ClusterVersion::V4, feature).map_err(|error| sql_error(&error))?;
-        }
         let names: Vec<String> = parts.iter().map(|part| part.name().to_owned()).collect();
         let known_rollups = self.rollups(game);
         let known_views = self.node.catalog().named_queries(game);
@@ -94,17 +106,14 @@ impl NodeSql {
             if known_rollup.is_some_and(|rollup| !rollup.is_metric) || known_view.is_some_and(|view| !view.is_metric) {
                 return Err(taken(name, "and is not one of the game metrics"));
             }
-            // The basic and the extended metrics use some names for different kinds of relations.
+            // An interrupted `DROP GAME METRICS` can leave rollups of the basic metrics, whose names are now views.
             let is_view = matches!(part, MetricObject::View(_));
             if (is_view && known_rollup.is_some()) || (!is_view && known_view.is_some()) {
                 return Err(taken(name, "with different options").with_hint("run DROP GAME METRICS first"));
             }
             match (part, known_rollup) {
                 (MetricObject::View(view), _) => views.push(view),
-                (MetricObject::Rollup(new), Some(rollup))
-                    if rollup.statement == new.text()
-                        || rollup.statement == metrics::without_player_filter(&new).text()
-                        || rollup.statement == metrics::with_converting_filter(&new).text() => {}
+                (MetricObject::Rollup(new), Some(rollup)) if rollup.statement == new.text() => {}
                 (MetricObject::Rollup(new), Some(current)) if may_alter => {
                     let planned = self.plan_rollup(game, &new, warnings).await?;
                     rollups.push(self.next_version(game, current, planned, warnings).await?);
@@ -113,9 +122,6 @@ impl NodeSql {
                     return Err(taken(&new.name, "with different options").with_hint(ALTER_HINT));
                 }
                 (MetricObject::Rollup(new), None) => {
-                    // Version 1 has neither expressions in rollups nor the API that assigns pseudo-players.
-                    let has_expressions = self.node.local().cluster_version() >= ClusterVersion::V2;
-                    let new = if has_expressions { new } else { metrics::without_player_filter(&new) };
                     rollups.push(Rollup { is_metric: true, ..self.plan_rollup(game, &new, warnings).await? });
                 }
             }

@@ -23,8 +23,7 @@ use crate::{
 };
 
 impl<'a> Writer<'a> {
-    /// Adds a view statement to the transaction, and returns its command tag. Returns `None` for other DDL, and if the
-    /// cluster version cannot commit views with tables.
+    /// Adds a view statement to the transaction, and returns its command tag. Returns `None` for other DDL.
     pub(crate) fn define_view(self, text: &'a str) -> BoxFuture<'a, Result<Option<&'static str>, SqlError>> {
         async move {
             let tag = Run::new(self, "", None)?.define_view(text).await;
@@ -37,9 +36,6 @@ impl<'a> Writer<'a> {
 
 impl Run<'_> {
     async fn define_view(&self, text: &str) -> Result<Option<&'static str>, SqlError> {
-        if self.node()?.catalog().require_relation_changes().is_err() {
-            return Ok(None);
-        }
         match Statement::parse_in(text, &self.writer.identity.database).map_err(define_error)? {
             Some(Statement::Create { view, replace, if_not_exists }) => {
                 self.begin_definition("CREATE VIEW", &view.name).await?;

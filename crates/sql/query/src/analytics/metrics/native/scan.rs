@@ -102,8 +102,6 @@ pub(crate) struct MetricTable {
     pub(super) scan: MetricScan,
     pub(super) views: Arc<[View]>,
     pub(super) partitions: usize,
-    /// Whether every node that runs scans of the metrics knows this kind.
-    pub(super) is_known_to_all: bool,
     /// The rollup table that this one stands in for, whose warnings apply to it.
     pub(crate) replaced: Option<RollupTable>,
 }
@@ -133,12 +131,7 @@ impl MetricTable {
         let from_ms = self.scan.from_ms.or((times_ms.start > i64::MIN).then_some(times_ms.start));
         let to_ms = (times_ms.end < i64::MAX).then_some(times_ms.end);
         let scan = MetricScan { columns, players, from_ms, to_ms, ..self.scan.clone() };
-        let can_run = |view: &View| view.scans_metrics() && (self.is_known_to_all || view.remote_location().is_none());
-        if views.iter().all(can_run) {
-            return Ok(Arc::new(scan::read(&Arc::new(Table::Metric(scan)), &views, self.partitions, limit)?));
-        }
-        // A node of an earlier release cannot run the scan, so this node fetches the rows of the remote shards.
-        Ok(Arc::new(read(&scan, &views, self.partitions, limit)?))
+        Ok(Arc::new(scan::read(&Arc::new(Table::Metric(scan)), &views, self.partitions, limit)?))
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) fn functions() -> [OfIntervals; 4] {
 
 impl AggregateUDFImpl for OfIntervals {
     fn name(&self) -> &str {
-        super::ADDED[self.kind as usize]
+        super::NAMES[self.kind as usize]
     }
 
     fn signature(&self) -> &Signature {

@@ -50,7 +50,7 @@ pub(super) fn functions() -> [OrderedSet; 3] {
 
 impl AggregateUDFImpl for OrderedSet {
     fn name(&self) -> &str {
-        super::ADDED[4 + self.kind as usize]
+        super::NAMES[4 + self.kind as usize]
     }
 
     fn signature(&self) -> &Signature {

@@ -1,7 +1,7 @@
 //! Builds the groups, aggregates and predicates of a rollup that are expressions, from the statement's syntax tree.
 //!
 //! Planned expressions have no stable serialization, so a definition stores SQL text. Anything that [`ExprAnalyzer`]
-//! can express without an expression keeps that form, which the rollup rewrite and release 0.1.0 understand.
+//! can express without an expression keeps that form, which the rollup rewrite understands.
 
 use std::ops::ControlFlow;
 

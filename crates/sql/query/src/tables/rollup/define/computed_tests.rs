@@ -168,13 +168,15 @@ async fn game_metrics_take_paths_and_expressions() {
     ] {
         let mut world = world();
         let sql = format!("CREATE GAME METRICS WITH (purchase = 'buy', price = '{price}')");
-        let Some(Statement::Create(parts)) = Statement::resolve(&world.context(), &[], &sql).await.expect("parses")
+        let Some(Statement::Create(parts)) =
+            Statement::resolve(&world.context(), &[], &[], &sql).await.expect("parses")
         else {
             panic!("{sql} creates nothing")
         };
         for (id, part) in (1..).zip(parts) {
-            if let MetricObject::Rollup(rollup) = part {
-                world.create_rollup(id, &rollup).await.expect("a rollup");
+            match part {
+                MetricObject::Rollup(rollup) => world.create_rollup(id, &rollup).await.expect("a rollup"),
+                MetricObject::View(view) => drop(world.create_view(&view).await.expect("a view")),
             }
         }
         let raw = rows(&world, &format!("SELECT sum({sum}) FROM events WHERE event_type = 'buy'")).await.expect("runs");
