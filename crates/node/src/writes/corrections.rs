@@ -50,12 +50,31 @@ const REBUILD_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The deletion or replacement of one event.
 #[derive(Debug)]
 pub struct EventChange {
-    /// The token of the event's player.
-    pub token: Token,
-    /// The event's sequence number in that player's shard.
-    pub seq: Seq,
+    /// A token of the event's shard.
+    token: Token,
+    /// Whether `token` is that of the event's player. Only then may rollups look for the event under it.
+    is_of_player: bool,
+    seq: Seq,
     /// The event to store instead. It must have the same player.
     pub replacement: Option<Box<Event>>,
+}
+
+impl EventChange {
+    /// Returns the change of an event of the player with the token `player`. `seq` is its number in her shard.
+    pub fn of_player(player: Token, seq: Seq, replacement: Option<Box<Event>>) -> Self {
+        Self { token: player, is_of_player: true, seq, replacement }
+    }
+
+    /// Returns the deletion of an event whose player is unknown. If the shard of `range` has split meanwhile, only its
+    /// first half deletes the event.
+    pub(super) fn deletion_in(range: TokenRange, seq: Seq) -> Self {
+        Self { token: Token(range.start), is_of_player: false, seq, replacement: None }
+    }
+
+    /// Returns a key that identifies the event among the changes of one correction.
+    pub fn position(&self) -> Position {
+        (self.token, self.seq)
+    }
 }
 
 /// The result of [`Writes::correct_events`].
@@ -91,7 +110,7 @@ struct Correction<'c> {
 }
 
 fn deletion((token, seq): Position) -> EventChange {
-    EventChange { token, seq, replacement: None }
+    EventChange::of_player(token, seq, None)
 }
 
 /// Removes the changes of the next command from the end of `changes`, and returns them in reverse order.
@@ -233,7 +252,7 @@ impl Correction<'_> {
         if !part.is_empty() {
             command.seqs = encode_seqs(part.iter().map(|change| change.seq));
             let tokens: BTreeSet<u64> = part.iter().map(|change| change.token.0).collect();
-            if tokens.len() <= TOKENS_MAX {
+            if tokens.len() <= TOKENS_MAX && part.iter().all(|change| change.is_of_player) {
                 command.tokens = tokens.into_iter().collect();
             }
             let proposed = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await;

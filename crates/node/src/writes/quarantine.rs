@@ -265,7 +265,7 @@ impl Writes {
         }
         let mut changes = Vec::new();
         for &QuarantinedEvent { position: (token, seq, _), .. } in letters {
-            changes.push(EventChange { token, seq: Seq(seq), replacement: None });
+            changes.push(EventChange::of_player(token, Seq(seq), None));
         }
         let id = GameId(self.dispatcher.game(SYSTEM_GAME).await?.record.id);
         self.correct_events(SYSTEM_GAME, id, changes).await.failure.map_or(Ok(()), Err)

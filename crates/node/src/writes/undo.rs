@@ -103,8 +103,8 @@ impl Writes {
     /// Deletes the events of an import, frees their event ids, removes its aliases and fences the import. Idempotent.
     ///
     /// # Errors
-    /// The cluster version is below 3, or a shard does not know which events the import stored. After a transient
-    /// error, some of the events may be deleted.
+    /// A shard does not know which events the import stored. After a transient error, some of the events may be
+    /// deleted.
     pub async fn undo_import(self: &Arc<Self>, request: UndoImportRequest) -> Result<UndoImportResponse, NodeError> {
         check(&request)?;
         let game = request.game.as_str();
@@ -186,10 +186,9 @@ impl Writes {
     async fn delete_parts(self: &Arc<Self>, game: &str, id: GameId, parts: &[Part]) -> Result<(), NodeError> {
         let mut changes = Vec::new();
         for part in parts {
-            let token = Token(part.range.start);
             for append in &part.appends {
                 for seq in append.first_seq..append.first_seq + u64::from(append.count) {
-                    changes.push(EventChange { token, seq: Seq(seq), replacement: None });
+                    changes.push(EventChange::deletion_in(part.range, Seq(seq)));
                 }
                 if changes.len() >= CORRECTED_EVENTS_MAX {
                     self.correct_events(game, id, std::mem::take(&mut changes)).await.failure.map_or(Ok(()), Err)?;

@@ -21,7 +21,7 @@
 //! Like rollup cells, summaries are local to each replica and not part of its checksum. They contain no player id.
 //!
 //! ```text
-//! header  0x01 | stamp u128 | last sequence number u64 | last move u64 | last erasure or deletion u64 |
+//! header  0x02 | stamp u128 | last sequence number u64 | last move u64 | last erasure or deletion u64 |
 //!         removed events u64;
 //!         or 0x00 | time u64, after an erasure that the summary cannot follow
 //! day     see `totals`
@@ -71,7 +71,8 @@ pub const DAY_MS: i64 = 86_400_000;
 /// The range of all days.
 pub const ALL_DAYS: Range<i64> = i64::MIN..i64::MAX;
 
-const VERSION: u8 = 1;
+/// Summaries of version 1 can still count the events of an undone import, so they are replaced.
+const VERSION: u8 = 2;
 /// The subjects in a key.
 const DAYS: u8 = 0;
 const SESSIONS: u8 = 1;
@@ -472,7 +473,7 @@ mod tests {
     fn a_header_has_its_documented_layout() {
         let header = Header { stamp: 0x0102, seq: 3, moves: 4, hidden: Hlc(5), gone: 6 };
         let golden = concat!(
-            "01",
+            "02",
             "00000000000000000000000000000102",
             "0000000000000003",
             "0000000000000004",
@@ -481,7 +482,7 @@ mod tests {
         );
         assert_eq!(hex::encode(header.encode()), golden);
         assert_eq!(Header::decode(&header.encode()), Some(header));
-        assert_eq!(Header::decode(&[2; 49]), None);
+        assert_eq!(Header::decode(&[1; 49]), None);
         assert_eq!(day_of(&bucket_bytes(-5)), Some(-5));
     }
 }

@@ -38,7 +38,7 @@ fn next_returns(view: &View, alias: &str, events_max: usize) -> galoo_storage::R
         }
         let event = stored.event.unwrap_or_default();
         bytes += event_bytes(&event);
-        changes.push(EventChange { token: Token::of(alias), seq: Seq(stored.seq), replacement: Some(Box::new(event)) });
+        changes.push(EventChange::of_player(Token::of(alias), Seq(stored.seq), Some(Box::new(event))));
     }
     Ok(changes)
 }

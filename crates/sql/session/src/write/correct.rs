@@ -69,7 +69,7 @@ impl Correction {
                 replacement = Some(Box::new(event));
             }
             let token = Token::of(players.as_string_view().value(row));
-            self.changes.push(EventChange { token, seq: Seq(seq.cast_unsigned()), replacement });
+            self.changes.push(EventChange::of_player(token, Seq(seq.cast_unsigned()), replacement));
         }
 
         if self.charge.bytes() + bytes > EVENTS_BYTES_MAX {
@@ -184,8 +184,8 @@ impl Run<'_> {
         drop(stream);
 
         // As in PostgreSQL, an event that joins several rows is changed once.
-        correction.changes.sort_unstable_by_key(|change| (change.token, change.seq));
-        correction.changes.dedup_by_key(|change| (change.token, change.seq));
+        correction.changes.sort_unstable_by_key(EventChange::position);
+        correction.changes.dedup_by_key(|change| change.position());
         let count = correction.changes.len();
         if count > 0 {
             let warnings = backend.screen(name, &mut correction.changes).await?;
