@@ -9,7 +9,7 @@
 
 mod old_peers;
 
-use std::{path::Path, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 use galoo_proto::ClusterVersion;
 
@@ -65,7 +65,7 @@ enum LastNode {
     Starts,
     /// It starts after the others have raised the cluster version and accepted writes.
     Returns,
-    /// It never starts, and is removed.
+    /// It never starts, and an empty node replaces it.
     IsGone,
 }
 
@@ -157,6 +157,11 @@ fn upgrade(release: &Release, name: &str, last_node: LastNode) {
 
     // The archived configuration disables age-based compaction, so the queries read the released chunks.
     let config = directory.join("galoo.toml");
+    if last_node == LastNode::IsGone {
+        // The balancer moves the replicas of a removed node.
+        let archived = fs::read_to_string(&config).expect("reads");
+        fs::write(&config, archived.replace("balance = false", "balance = true")).expect("writes");
+    }
     let node_count = expected.nodes.len();
     let running = node_count - usize::from(last_node != LastNode::Starts);
     let deployment =
@@ -180,7 +185,11 @@ fn upgrade(release: &Release, name: &str, last_node: LastNode) {
         LastNode::IsGone => {
             let refusal = fixture.galoo(0, &["cluster", "upgrade"]).expect_err("the newest version needs every member");
             assert!(refusal.contains("galoo node remove n3"), "{refusal}");
+            // A removal waits until another node has taken over the replicas.
+            fs::remove_dir_all(directory.join("node3")).expect("deletes");
+            fixture.deployment.start(running..node_count);
             fixture.galoo(0, &["node", "remove", "n3", "--dead"]).expect("the node is removed");
+            fixture.verify("after the last node was replaced", &expected.after);
         }
     }
 
@@ -201,7 +210,7 @@ fn upgrade(release: &Release, name: &str, last_node: LastNode) {
     release.assert_compatible(&poll(|| fixture.differences("after erasures", 0, &no_excess)));
 
     fixture.deployment.stop();
-    for node in 1..=if last_node == LastNode::IsGone { running } else { node_count } {
+    for node in 1..=node_count {
         let data = directory.join(format!("node{node}"));
         let output = support::galoo(&["debug", "check", data.to_str().expect("a UTF-8 path")]);
         assert!(output.status.success(), "node {node} fails the integrity check: {output:?}");

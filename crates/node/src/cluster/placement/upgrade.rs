@@ -61,7 +61,8 @@ impl Placement {
             let members = meta.nodes().filter(|node| node.state() != NodeState::NodeRemoved);
             let nodes: Vec<u64> = members.map(|node| node.id).collect();
             let peers = nodes.iter().filter_map(|node| self.local.transport().peer(NodeId(*node)));
-            let addrs: Vec<String> = peers.map(|peer| peer.addr()).collect();
+            // The stored addresses may be outdated.
+            let addrs: Vec<String> = peers.map(|peer| peer.addr()).chain(self.local.config().join.clone()).collect();
             old_peers::check_members(addrs, &self.local.identity().cluster_id, &self.local.config().security).await?;
 
             // Every starting node proposes this. It is idempotent, and is refused only if the members have changed.

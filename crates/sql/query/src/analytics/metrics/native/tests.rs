@@ -433,7 +433,7 @@ async fn the_best_scores_and_the_funnel_cost_the_same_with_more_players() {
 
         let (reads, cache) = (Arc::new(ReadStats::default()), RollupCache::default());
         let view = game.world.view().counting(reads.clone());
-        let scores = view.rollups().expect("reads").iter().find(|rollup| rollup.name == "player_scores").map(|r| r.id);
+        let scores = view.rollups().expect("reads").iter().find(|rollup| rollup.name == "score_facts").map(|r| r.id);
         let open = |rollup, subject| Summary::open(&view, RollupId(rollup), &[], subject, &cache).expect("opens");
         let totals = open(1, Subject::Funnel(&funnel)).read(ALL_DAYS, &|_| Step::Continue).expect("reads");
         assert_eq!(funnel.players(&totals).expect("decodes"), [count, count]);
