@@ -15,7 +15,7 @@ use std::{
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use galoo_cli::{Failure, output};
-use galoo_cluster::machine::META_KEYSPACE;
+use galoo_cluster::machine::MetaMachine;
 use galoo_consensus::log_store::{LogStore, shared::SharedLog};
 use galoo_node::lifecycle::data_dir::DataDir;
 use galoo_proto::{Keyspace, SegmentId, Seq, TokenRange, record::ShardState, value::StoredEvent};
@@ -142,8 +142,12 @@ impl OfflineStore {
         let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open_read_only(&data_dir.join("data")).map_err(failed)?);
         let cache = tempfile::tempdir().context("cannot create a temporary directory")?;
         let files = Arc::new(galoo_node::cold::open_offline(&data_dir.join("segments"), cache.path())?);
-        let shards =
-            keyspaces(engine.as_ref()).map_err(failed)?.into_iter().filter(|keyspace| *keyspace != META_KEYSPACE);
+        let mut shards = Vec::new();
+        for keyspace in keyspaces(engine.as_ref()).map_err(failed)? {
+            if !MetaMachine::occupies(engine.as_ref(), keyspace).map_err(failed)? {
+                shards.push(keyspace);
+            }
+        }
         let inspector = Inspector::open(engine.clone(), shards).map_err(failed)?;
         Ok(Self { _dir: data_dir, engine, files, inspector, _cache: cache })
     }

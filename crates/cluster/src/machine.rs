@@ -233,6 +233,13 @@ impl MetaMachine {
         Ok((Self { engine, keyspace, applied, state, changed }, watched))
     }
 
+    /// Returns whether `keyspace` belongs to the meta group, for a caller that does not have the Raft log.
+    pub fn occupies(engine: &dyn Engine, keyspace: Keyspace) -> Result<bool, MachineError> {
+        // A shard has its state under this key, which is longer and never starts with a zero byte.
+        let applied = engine.get(Family::Meta, &key(keyspace, APPLIED, &[]))?;
+        Ok(keyspace == META_KEYSPACE || matches!(applied.as_deref(), Some([0, _, _, _, _, _, _, _])))
+    }
+
     /// Reads the keys and values of the records in `keyspace`.
     pub fn stored_records(engine: &dyn Engine, keyspace: Keyspace) -> Result<Vec<StoredRecord>, MachineError> {
         let mut records = Vec::new();

@@ -103,9 +103,16 @@ fn cluster_data_of_the_other_releases_opens_with_a_node_that_returns() {
 }
 
 #[test]
+fn cluster_data_of_the_first_release_opens_with_a_node_that_is_gone() {
+    for release in Release::all().into_iter().filter(|release| release.is(FIRST_RELEASE)) {
+        upgrade(&release, "cluster", LastNode::IsGone);
+    }
+}
+
+#[test]
 #[ignore = "full tier: slow"]
-fn cluster_data_of_every_release_opens_with_a_node_that_is_gone() {
-    for release in Release::all() {
+fn cluster_data_of_the_other_releases_opens_with_a_node_that_is_gone() {
+    for release in Release::all().into_iter().filter(|release| !release.is(FIRST_RELEASE)) {
         upgrade(&release, "cluster", LastNode::IsGone);
     }
 }
