@@ -25,8 +25,8 @@ def main() -> None:
     found = sum(count_in(path) for path in SOURCES.rglob("*.rs") if not path.name.endswith("tests.rs"))
     if found != EXPECTED:
         sys.exit(
-            f"storage/src tests a command's format in {found} places, not {EXPECTED}. Decide in the proposer and put the "
-            f"decision in the command, or else change EXPECTED in {Path(__file__).name}"
+            f"storage/src tests a command's format in {found} places, not {EXPECTED}. Decide in the proposer and put "
+            f"the decision in the command, or else change EXPECTED in {Path(__file__).name}"
         )
 
 
