@@ -164,12 +164,14 @@ impl Inspector {
                 descriptions.map(|descriptions| descriptions.map(|(fields, value)| format!("{fields:?} {value}")));
             return Ok(("packed cells", fields, descriptions.collect::<Result<Vec<_>>>()?.join(", ")));
         }
-        if tag != key::ROLLUP_CELL {
-            return Err(Error::row("rollup key", format!("unknown tag {tag}")));
-        }
+        let kind = match tag {
+            key::ROLLUP_CELL => "rollup cell",
+            key::DEBIT => "rollup debit",
+            _ => return Err(Error::row("rollup key", format!("unknown tag {tag}"))),
+        };
         let described =
             cell::describe(definition, cell_key, &cell::Cell::decode(definition.parts_at(cell_key), value)?)?;
-        Ok(("rollup cell", [fields, described.0].concat(), described.1))
+        Ok((kind, [fields, described.0].concat(), described.1))
     }
 
     /// Checks every row and segment file of all shards, and calls `finding` with a description of each problem.

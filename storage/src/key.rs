@@ -36,6 +36,8 @@
 //!                                                                        (see `rollup::aggregate::packed`)
 //!             ... | 0x04 rollup u64, subject u8, optional day u64     -> header or day (see `rollup::summary`)
 //!             ... | 0x04 0 u64                                        -> fence of the summaries
+//!             ... | 0x05 rollup u64, tier u8, 0 u64, bucket u64, groups
+//!                                                                     -> debit (see `rollup::maintain::debits`)
 //! ```
 //!
 //! A `text` is escaped so that order is preserved and no text is a prefix of another: 0x00 becomes 0x00 0xff, and 0x00
@@ -88,6 +90,7 @@ pub(crate) const WATERMARK: u8 = 1;
 pub(crate) const ROLLUP_CELL: u8 = 2;
 pub(crate) const PACKED: u8 = 3;
 pub(crate) const SUMMARY: u8 = 4;
+pub(crate) const DEBIT: u8 = 5;
 
 fn key(keyspace: Keyspace, capacity: usize) -> Vec<u8> {
     let mut key = Vec::with_capacity(8 + capacity);
@@ -346,6 +349,11 @@ pub fn rollup_watermark(keyspace: Keyspace, rollup: RollupId) -> Vec<u8> {
     key
 }
 
+/// The ranges of all rows of a rollup, except its watermark.
+pub(crate) fn rollup_contents(keyspace: Keyspace, rollup: RollupId) -> [Range<Vec<u8>>; 4] {
+    [ROLLUP_CELL, PACKED, SUMMARY, DEBIT].map(|tag| of_rollup(keyspace, tag, rollup, &[]))
+}
+
 /// The range of a rollup's unpacked cells, which have one row each.
 pub fn rollup_cells(keyspace: Keyspace, rollup: RollupId) -> Range<Vec<u8>> {
     of_rollup(keyspace, ROLLUP_CELL, rollup, &[])
@@ -374,6 +382,11 @@ pub fn rollup_tier(keyspace: Keyspace, rollup: RollupId, tier: u8) -> Range<Vec<
 /// The range of a tier's packed cells. Each key is the range's start plus the cell key of the row's last cell.
 pub fn rollup_packed_tier(keyspace: Keyspace, rollup: RollupId, tier: u8) -> Range<Vec<u8>> {
     of_rollup(keyspace, PACKED, rollup, &[tier])
+}
+
+/// The range of a tier's debits. Each key is the range's start plus a cell key.
+pub fn rollup_debit_tier(keyspace: Keyspace, rollup: RollupId, tier: u8) -> Range<Vec<u8>> {
+    of_rollup(keyspace, DEBIT, rollup, &[tier])
 }
 
 fn of_rollup(keyspace: Keyspace, tag: u8, rollup: RollupId, rest: &[u8]) -> Range<Vec<u8>> {

@@ -60,10 +60,10 @@ pub struct ImportArgs {
     /// --undo, report what would be deleted
     #[arg(long)]
     dry_run: bool,
-    /// Delete the events that an earlier import of the input stored; pass the options of that import
+    /// Delete the events and aliases that an earlier import of the input stored; pass the options of that import
     #[arg(long)]
     undo: bool,
-    /// With `--undo`, also remove the aliases that the import created, unless they have other events
+    /// With `--undo`, remove the aliases that the import created, unless they have other events; this is the default
     #[arg(long, requires = "undo")]
     remove_aliases: bool,
     /// Import player state instead of events: the output of `galoo export --state`, or a table with a row per player

@@ -209,11 +209,6 @@ impl Plan {
         self.detection.fields.event_id.as_deref().or_else(|| self.export_id())
     }
 
-    /// Returns whether lines with a player and an anonymous id yield aliases.
-    pub fn derives_aliases(&self) -> bool {
-        self.aliases.is_some()
-    }
-
     /// Returns whether an event without a player goes to a pseudo-player instead of being rejected.
     pub(crate) fn has_pseudo_players(&self) -> bool {
         self.vendor.is_some_and(|vendor| vendor.name == AWS)

@@ -53,6 +53,9 @@ pub enum NodeError {
     /// The cluster's state does not allow the request. Change that state first, as the message describes.
     #[error("{0}")]
     InvalidState(String),
+    /// This many of the events of a correction were replaced after they were chosen. Choose them again.
+    #[error("could not serialize access: {0} of the events were updated after they were chosen")]
+    EventsReplaced(usize),
     /// An I/O operation failed, stored data is unreadable or an invariant is broken. The operator must investigate.
     #[error("{0}")]
     Internal(String),
@@ -202,7 +205,7 @@ pub enum ErrorKind {
     },
     /// Nothing was written. Retry, possibly on another node.
     Unavailable,
-    /// The read snapshot expired. Restart the read.
+    /// The read snapshot expired, or its events have changed. Restart the read.
     Aborted,
     /// The write may or may not have been committed. Retry only if it is idempotent.
     OutcomeUnknown,
@@ -251,7 +254,7 @@ impl NodeError {
             Self::Storage(Storage::PeriodNotRetained { .. }) => ErrorKind::OutOfRange,
             Self::UnknownIndex(_) => ErrorKind::NotFound,
             Self::IndexExists(_) => ErrorKind::AlreadyExists,
-            Self::Storage(Storage::SnapshotTooOld { .. }) => ErrorKind::Aborted,
+            Self::Storage(Storage::SnapshotTooOld { .. }) | Self::EventsReplaced(_) => ErrorKind::Aborted,
             // Not gRPC's `INTERNAL`, which clients treat as a broken connection and retry.
             Self::Storage(_) | Self::Internal(_) => ErrorKind::DataLoss,
         }

@@ -49,6 +49,8 @@ pub mod service;
 mod subscriptions;
 mod writes;
 
+pub use galoo_storage::deletion::plan::EventChange;
+
 pub use self::{
     cluster::{lifecycle, recovery, staging, transport},
     maintenance::cold,
@@ -105,8 +107,5 @@ pub use self::{
         workers::Workers,
     },
     subscriptions::{fanout::ShardLog, last_seqs::LastSeqWatch},
-    writes::{
-        Writes,
-        corrections::{Corrected, EventChange},
-    },
+    writes::{Writes, corrections::Corrected},
 };

@@ -1,6 +1,6 @@
 //! Event deletion: hides events by sequence number, until compaction removes them from all files.
 //!
-//! A query chooses the events, and a replicated command names them in a bitmap. Both halves of a split keep the
+//! A query chooses the events, and a replicated command names them in a bitmap ([`plan`]). Both halves of a split keep the
 //! sequence numbers from before it, so the bitmap is valid for whichever shard owns its players.
 //!
 //! A shard keeps its pending deletions in one row, so that a read of one player needs a single lookup. Each replica
@@ -10,6 +10,7 @@
 //! After a deletion in a format before 13, rollups are [rebuilt](crate::rollup::maintain::rebuild) instead.
 
 pub(crate) mod apply;
+pub mod plan;
 
 use std::{collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
@@ -33,7 +34,7 @@ use crate::{
 /// apart. That may cost a rewrite of a file that already lacks their events.
 const ENTRIES_MAX: usize = 32;
 /// The maximum number of players whose deleted events are searched by token. Those of more are found by a scan.
-pub const TOKENS_MAX: usize = 16;
+const TOKENS_MAX: usize = 16;
 
 /// Encodes sequence numbers as a 64-bit Roaring bitmap in the portable format.
 pub fn encode_seqs(seqs: impl IntoIterator<Item = Seq>) -> Vec<u8> {
@@ -59,7 +60,14 @@ pub(crate) fn decode_row(row: Option<Vec<u8>>) -> Result<record::Deletions> {
 
 /// Adds the latest deletion to a shard's row. All rollups have applied those up to `applied`.
 pub(crate) fn push_entry(row: &mut record::Deletions, entry: Entry, applied: Hlc) -> Result<()> {
-    row.entries.push(entry);
+    match row.entries.last_mut() {
+        // A watermark cannot separate the writes of one transaction.
+        Some(last) if last.hlc == entry.hlc => {
+            last.seqs = encode(decode_seqs(&last.seqs)? | decode_seqs(&entry.seqs)?);
+            last.tokens.extend(entry.tokens);
+        }
+        _ => row.entries.push(entry),
+    }
     while row.entries.len() > ENTRIES_MAX && (!row.entries[1].is_followed || row.entries[1].hlc <= applied.0) {
         let oldest = row.entries.remove(0);
         let next = &mut row.entries[0];
@@ -162,7 +170,7 @@ impl Deletions {
     }
 }
 
-/// The events of consecutive deletions.
+/// The events of consecutive deletions or erasures.
 pub(crate) struct Pending {
     /// The time of the last one.
     pub(crate) hlc: Hlc,
@@ -171,6 +179,11 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
+    /// `tokens` must be those of the events' players.
+    pub(crate) fn new(hlc: Hlc, seqs: RoaringTreemap, tokens: BTreeSet<u64>) -> Self {
+        Self { hlc, seqs, tokens: Some(tokens) }
+    }
+
     pub(crate) fn seqs(&self) -> &RoaringTreemap {
         &self.seqs
     }
@@ -203,22 +216,22 @@ impl View {
     /// Returns for each of `seqs` whether the view has that event.
     pub fn has_events(&self, seqs: &[Seq]) -> Result<Vec<bool>> {
         let mut found = RoaringTreemap::new();
-        self.visit_events(&seqs.iter().map(|seq| seq.0).collect(), TokenRange::FULL, &mut |seq, _| {
+        self.visit_events(&seqs.iter().map(|seq| seq.0).collect(), EventFilter::default(), &mut |seq, _| {
             _ = found.insert(seq.0)
         })?;
         Ok(seqs.iter().map(|seq| found.contains(seq.0)).collect())
     }
 
-    /// Calls `visit` with the sequence number and the player of each of `seqs` that the view has in `tokens`.
+    /// Calls `visit` with the sequence number and the player of each of `seqs` that the view has in `filter`.
     pub(crate) fn visit_events(
         &self,
         seqs: &RoaringTreemap,
-        tokens: TokenRange,
+        filter: EventFilter,
         visit: &mut dyn FnMut(Seq, &str),
     ) -> Result<()> {
         let Some((first, last)) = seqs.min().zip(seqs.max()) else { return Ok(()) };
         let columns = Arc::from([Column::Seq, Column::PlayerId]);
-        let filter = Arc::new(EventFilter { seqs: first..=last, tokens, ..EventFilter::default() });
+        let filter = Arc::new(EventFilter { seqs: first..=last, ..filter });
         for source in self.sources()?.iter().filter(|source| source.rows() > 0) {
             if seqs.range_cardinality(source.first_seq().0..=source.last_seq().0) == 0 {
                 continue;

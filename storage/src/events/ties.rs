@@ -6,6 +6,7 @@
 //! |---|---|
 //! | a replacement | that of its original |
 //! | the copy of a moved event | its sequence number minus 2^62, because an anonymous id precedes the login |
+//! | the copy of a moved event's replacement | that of the earlier copy |
 //! | any other | its sequence number |
 //!
 //! Few events need a stored key, so it is not part of the event. It is in the `MovedBlock` of its sequence number,
@@ -13,13 +14,13 @@
 
 use std::{collections::HashMap, ops::RangeInclusive};
 
-use galoo_proto::{Seq, record::MovedBlock};
+use galoo_proto::{Seq, Token, record::MovedBlock};
 use prost::Message;
 
 use crate::{
-    Result,
+    Error, Result,
     alias::moved::{BLOCK_BITS, Form, SeqSet},
-    engine::Family,
+    engine::{Direction, Family},
     key,
     shard::{apply_batch::ApplyBatch, decoded},
     view::View,
@@ -29,8 +30,17 @@ use crate::{
 const SINCE_FORMAT: u32 = 13;
 
 /// Returns the tie key of the copy with a sequence number, unless its move has ranks.
-pub(crate) fn of_copy(seq: u64) -> i64 {
+fn of_copy(seq: u64) -> i64 {
     seq.cast_signed() - (1 << 62)
+}
+
+/// Returns the keys to store for the copies from `first_seq` on, given the `ranks` and `kept_keys` of their move.
+pub(crate) fn of_copies(first_seq: u64, ranks: &[u32], kept_keys: &[i64]) -> Vec<i64> {
+    let key = |index: usize| match kept_keys.get(index) {
+        Some(kept) if *kept != 0 => *kept,
+        _ => of_copy(first_seq + ranks.get(index).map_or(index as u64, |rank| u64::from(*rank))),
+    };
+    (0..ranks.len().max(kept_keys.len())).map(key).collect()
 }
 
 /// The tie keys of a range of events.
@@ -59,15 +69,32 @@ impl View {
     /// Reads the tie keys of `seqs`.
     pub fn tie_keys(&self, seqs: RangeInclusive<u64>) -> Result<TieKeys> {
         let mut stored = HashMap::default();
-        if self.state().has_tie_keys {
-            for block in seqs.start() >> BLOCK_BITS..=self.state().last_seq.min(*seqs.end()) >> BLOCK_BITS {
-                let row = self.reader().get(Family::Producers, &key::moved_block(self.keyspace(), block))?;
-                let MovedBlock { keyed, tie_keys, .. } = decoded("moved events", row)?.unwrap_or_default();
-                let keyed = keyed.into_iter().map(|offset| (block << BLOCK_BITS) + u64::from(offset));
-                stored.extend(keyed.zip(tie_keys).filter(|(seq, _)| seqs.contains(seq)));
-            }
-        }
+        self.visit_tie_keys(seqs.clone(), &mut |seq, key| _ = stored.insert(seq, key))?;
         Ok(TieKeys { stored, copies: self.moved_set(Form::Copy, seqs)? })
+    }
+
+    /// Calls `visit` with each of `seqs` that has a stored key, and that key, in order.
+    pub(crate) fn visit_tie_keys(&self, seqs: RangeInclusive<u64>, visit: &mut dyn FnMut(u64, i64)) -> Result<()> {
+        if !self.state().has_tie_keys || seqs.is_empty() {
+            return Ok(());
+        }
+        let start = key::moved_block(self.keyspace(), seqs.start() >> BLOCK_BITS);
+        let end = key::moved_block(self.keyspace(), (seqs.end() >> BLOCK_BITS) + 1);
+        let mut rows = self.reader().rows(Family::Producers, &start..&end, Direction::Forward)?;
+        while let Some((row_key, row)) = rows.next()? {
+            let first_seq = key::last_number(row_key)? << BLOCK_BITS;
+            let block = MovedBlock::decode(row).map_err(|error| Error::row("moved events", error))?;
+            let keyed = block.keyed.into_iter().map(|offset| first_seq + u64::from(offset));
+            keyed.zip(block.tie_keys).filter(|(seq, _)| seqs.contains(seq)).for_each(|(seq, key)| visit(seq, key));
+        }
+        Ok(())
+    }
+
+    /// Returns the keys of the copies that `player` has received from an alias, by the keys of their originals. `self`
+    /// is the shard of the alias, and `target` that of the player.
+    pub(crate) fn keys_of_copies(&self, alias: &str, target: &View, player: &str) -> Result<HashMap<i64, i64>> {
+        let (originals, copies): (Vec<_>, Vec<_>) = target.copies(player, Token::of(alias))?.into_iter().unzip();
+        Ok(self.tie_keys_of(&originals)?.into_iter().zip(target.tie_keys_of(&copies)?).collect())
     }
 
     /// Returns the tie key of each of `seqs`, which should be sorted.

@@ -7,6 +7,9 @@
 //!
 //! There are no chains: an alias has no aliases, and a player with aliases cannot become one.
 //!
+//! A [correction](crate::deletion::plan) deletes both forms in one transaction. A replacement is a new event of the
+//! alias, which moves again.
+//!
 //! An alias is removed in three steps, each of which can be repeated. It *leaves*, which stops its moves. A correction
 //! then deletes the copies and replaces the originals with new events. Only then do the two ids forget each other, so
 //! erasures and deletions find both forms of an event for as long as they exist.

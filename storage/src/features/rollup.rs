@@ -1,8 +1,8 @@
 //! Rollups: aggregates of a shard's events by time bucket and group, maintained as events are compacted.
 //!
 //! A rollup stores one **cell** per bucket and group. Its **watermark** is a sequence number: the cells contain exactly
-//! the events in the rollup's scope at or below it (INV-S6), less those of players whose erasure has been applied
-//! ([`maintain::pending_erasure`]). With the policy `keep`, erased players stay counted. [`maintain::materialize`]
+//! the events in the rollup's scope at or below it (INV-S6), less those whose deletion or erasure has been applied
+//! ([`maintain::corrections`]). With the policy `keep`, erased players stay counted. [`maintain::materialize`]
 //! advances the watermark. Off the apply thread, it **folds** (aggregates) the events of one sealed chunk or segment
 //! into in-memory cells, a [`aggregate::partial::Partial`], and merges in the stored cells. Cells and watermark are
 //! then written in one batch. Chunks and segments are materialized in sequence order, so a single number describes the

@@ -238,9 +238,9 @@ impl ApplyBatch {
     }
 
     /// Returns whether the batch must be written before `item` is evaluated: a command required it, `item` is a split
-    /// or a deletion that follows other commands, or the batch exceeds `bytes_max`.
+    /// that follows other commands, or the batch exceeds `bytes_max`.
     pub(super) fn needs_write_before(&self, item: &ApplyItem<'_>, bytes_max: usize) -> bool {
-        let reads_engine = matches!(item, ApplyItem::Command(Some(Body::Split(_) | Body::DeleteEvents(_))));
+        let reads_engine = matches!(item, ApplyItem::Command(Some(Body::Split(_))));
         !self.is_frozen()
             && (self.write_now
                 || (self.has_commands && reads_engine)

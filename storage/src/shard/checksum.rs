@@ -171,7 +171,7 @@ fn hash_text(hash: &mut Xxh3, text: &str) {
 }
 
 /// Hashes the content of a JSON object, ignoring member order and the spelling of numbers and strings.
-fn object_hash(json: &str) -> Result<u64> {
+pub(crate) fn object_hash(json: &str) -> Result<u64> {
     let mut sum = 0u64;
     for member in properties::members(json) {
         let (name, raw) = member?;

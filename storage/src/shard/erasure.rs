@@ -129,13 +129,24 @@ impl Erasures {
         self.narrowed(|time| (time.hlc <= last.0).then_some(ALWAYS)).with_deletions(deletions)
     }
 
-    /// Returns the first erasure command after `hlc`, with its player.
-    pub(crate) fn first_after(&self, hlc: Hlc) -> Option<(&str, Time)> {
+    fn commands_after(&self, hlc: Hlc) -> impl Iterator<Item = (&str, Time)> {
         let all = self.players.values().flat_map(|player| {
             let erasure = &player.erasure;
             erasure.times.iter().map(|time| (erasure.player_id.as_str(), *time))
         });
-        all.filter(|(_, time)| time.hlc > hlc.0).min_by_key(|(_, time)| time.hlc)
+        all.filter(move |(_, time)| time.hlc > hlc.0)
+    }
+
+    /// Returns the first erasure command after `hlc`, with its player.
+    pub(crate) fn first_after(&self, hlc: Hlc) -> Option<(&str, Time)> {
+        self.commands_after(hlc).min_by_key(|(_, time)| time.hlc)
+    }
+
+    /// Returns all erasure commands after `hlc` in log order, each with its player.
+    pub(crate) fn after(&self, hlc: Hlc) -> Vec<(&str, Time)> {
+        let mut commands: Vec<_> = self.commands_after(hlc).collect();
+        commands.sort_unstable_by_key(|(_, time)| time.hlc);
+        commands
     }
 
     /// Returns whether there are no erased players.

@@ -108,16 +108,11 @@ fn relabel(shard: &Shard, ids: &NewIds) -> Result<()> {
 fn move_cells(engine: &dyn Engine, keyspace: Keyspace, from: RollupId, to: RollupId) -> Result<()> {
     let ranges = |id| {
         let watermark = key::prefix_range(key::rollup_watermark(keyspace, id));
-        [
-            watermark,
-            key::rollup_cells(keyspace, id),
-            key::rollup_packed(keyspace, id),
-            key::rollup_summaries(keyspace, id),
-        ]
+        std::iter::once(watermark).chain(key::rollup_contents(keyspace, id))
     };
     let reader = engine.snapshot_pinned();
     let mut batch = WriteBatch::default();
-    for (from, to) in ranges(from).into_iter().zip(ranges(to)) {
+    for (from, to) in ranges(from).zip(ranges(to)) {
         let mut rows = reader.rows(Family::Rollups, &from.start..&from.end, Direction::Forward)?;
         while let Some((key, value)) = rows.next()? {
             batch.put(Family::Rollups, [&to.start, &key[from.start.len()..]].concat(), value.to_vec());

@@ -370,8 +370,9 @@ impl Shard {
             let seq = self.state.last_seq;
             let counts = rollup::Split { start: start.0, end: range.end, from_seq: seq + 1, ..Default::default() };
             rollup.split = Some(counts);
-            // The parent applies the pending erasures of players forgotten before the split.
-            rollup_watermark = RollupMark { seq, erased_hlc: self.state.erased_hlc, ..RollupMark::default() };
+            // The parent applies the pending erasures and deletions from before the split, so they need no debits.
+            let record::ShardState { erased_hlc, deleted_hlc, .. } = self.state;
+            rollup_watermark = RollupMark { seq, erased_hlc, deleted_hlc, ..RollupMark::default() };
         } else if copying.watermarks.get(&id) != Some(&rollup_watermark) {
             // The parent has changed these cells since they were copied, so copy them again.
             for tier in 0..definition.tiers.len() {

@@ -42,10 +42,11 @@ impl Preview {
                     let events = intent.write.as_mut().map(|write| std::mem::take(&mut write.events));
                     preview.omits_events |= events.is_some_and(|events| !events.is_empty());
                     intent.properties.clear();
-                    // A move is left out too, because its number depends on the order of the resolutions.
-                    let is_move =
-                        |change: &mut AliasChange| matches!(change.step, Some(Step::MoveOut(_) | Step::MoveIn(_)));
-                    preview.omits_events |= intent.alias_change.take_if(is_move).is_some();
+                    // So are moves and corrections, whose numbers and times depend on the order of the resolutions.
+                    let changes_events = |change: &mut AliasChange| {
+                        matches!(change.step, Some(Step::MoveOut(_) | Step::MoveIn(_) | Step::Correct(_)))
+                    };
+                    preview.omits_events |= intent.alias_change.take_if(changes_events).is_some();
                 })?;
             }
             let (state, changes) = batch.into_changes();

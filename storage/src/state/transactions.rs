@@ -357,7 +357,7 @@ impl ApplyBatch {
                 prefetched = self.prefetch_bulk(&part.writes[position..end])?.into_iter();
             }
             let rows = prefetched.next();
-            let check = |change| self.check_alias_change(&write.player_id, write.events.len(), change);
+            let check = |change| self.check_alias_change(&write.player_id, &write.events, change);
             let evaluated = match alias_changes.next().map(check).transpose()?.flatten() {
                 Some(rejection) => Err(rejection),
                 None => self.evaluate(write, Evaluation::Checked(&mut all.sums), rows)?,

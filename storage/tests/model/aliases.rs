@@ -15,7 +15,10 @@ use galoo_storage::{
         plan::{self, AliasWrite, MoveBudget},
         twins::Position,
     },
-    deletion::encode_seqs,
+    deletion::{
+        encode_seqs,
+        plan::{self as correction, EventChange, Fate},
+    },
     key::RowKind,
     rollup::{
         Definition,
@@ -68,8 +71,9 @@ fn transact(game: &mut Game, writes: &[AliasWrite], meanwhile: impl FnOnce(&mut 
 }
 
 fn plan_move(game: &Game, alias: &str, events: usize) -> Vec<AliasWrite> {
-    plan::next_move(&game.view_of(Token::of(alias)), alias, &mut MoveBudget { events, bytes: usize::MAX })
-        .expect("reads")
+    let view = game.view_of(Token::of(alias));
+    let target = game.view_of(Token::of(&view.identity(alias).expect("reads").alias_of));
+    plan::next_move(&view, &target, alias, &mut MoveBudget { events, bytes: usize::MAX }).expect("reads")
 }
 
 fn pending(game: &Game) -> Vec<String> {
@@ -107,6 +111,16 @@ fn delete(game: &mut Game, (token, seq): Position, moved: Option<u64>, replaceme
     let command =
         DeleteEvents { seqs: encode_seqs([seq]), replacements: events, properties, moved, ..Default::default() };
     rejection(&game.apply_at(token, |range| Body::DeleteEvents(DeleteEvents { range: Some(range.into()), ..command })))
+}
+
+/// Plans a change as a node does, and returns its original's position and the writes that a moved event needs.
+fn plan_change(game: &Game, change: EventChange) -> (Position, Vec<AliasWrite>) {
+    let (views, mut changes) = (game.views(), [change]);
+    correction::name_originals(&views, &mut changes).expect("reads");
+    let [change] = &changes;
+    let is_moved = correction::view_of(&views, change.position().0).are_moved(&[change]).expect("reads")[0];
+    let writes = if is_moved { correction::transaction(&views, &views, &[change]).expect("reads") } else { Vec::new() };
+    (change.position(), writes)
 }
 
 fn pack(game: &Game) {
@@ -167,28 +181,23 @@ impl Events {
     fn correct(&mut self, game: &mut Game, remainder: i64, kind: Option<u8>, attribution: Attribution) {
         let all = game.views().iter().flat_map(|view| stored(view, attribution)).collect::<Vec<_>>();
         for (seq, chosen) in all.into_iter().filter(|(_, event)| event.event_time_ms % 5 == remainder) {
-            let view = game.view_of(Token::of(&chosen.player_id));
-            let mut twins = view.originals_of(&[Seq(seq)]).expect("reads");
-            let sent_as = twins.first().map_or(Token::of(&chosen.player_id), |(alias, _)| *alias);
-            let originals = view.originals_among(&[Seq(seq)]).expect("reads");
-            for (player, positions) in &originals.by_player {
-                twins.extend(game.view_of(Token::of(player)).copies_of(player, positions).expect("reads"));
-            }
-            for twin in twins {
-                assert_eq!(delete(game, twin, None, None), None);
-            }
-
             let replacement = kind
                 .map(|kind| Event { player_id: chosen.player_id.clone(), ..event((0, chosen.event_time_ms, kind)) });
-            let position = (Token::of(&chosen.player_id), Seq(seq));
-            assert_eq!(delete(game, position, Some(originals.count), replacement.clone()), None);
+            let change = EventChange::new(&chosen.player_id, Seq(seq), replacement.clone().map(Box::new));
+            let (position @ (sent_as, _), writes) = plan_change(game, change);
+            if writes.is_empty() {
+                assert_eq!(delete(game, position, Some(0), replacement.clone()), None);
+            } else {
+                assert_eq!(transact(game, &writes, |_| ()), Ok(()));
+            }
             let is_chosen = |event: &Event| {
                 Token::of(&event.player_id) == sent_as
                     && event_content(&Event { player_id: chosen.player_id.clone(), ..event.clone() })
                         == event_content(&chosen)
             };
-            self.sent.remove(self.sent.iter().position(is_chosen).expect("the model has the event"));
-            self.sent.extend(replacement);
+            let Event { player_id, .. } =
+                self.sent.remove(self.sent.iter().position(is_chosen).expect("is in the model"));
+            self.sent.extend(replacement.map(|event| Event { player_id, ..event }));
         }
     }
 
@@ -333,6 +342,46 @@ fn a_deletion_and_a_move_of_the_same_event_exclude_each_other() {
 }
 
 #[test]
+fn two_corrections_of_a_moved_event_exclude_each_other() {
+    let (mut game, alias, player) = split_game();
+    move_all(&mut game);
+    let (seq, copy) = stored(&game.view_of(token(player)), Attribution::Merged).pop().expect("a copy");
+    let change = EventChange::new(&id(player), Seq(seq), Some(Box::new(copy)));
+    let ((_, original), writes) = plan_change(&game, change);
+    let before = game.view_of(token(player)).count_events(&id(player)).expect("reads");
+    assert_eq!(transact(&mut game, &writes, |_| ()), Ok(()));
+    assert_eq!(transact(&mut game, &writes, |_| ()), Err(Reason::PreconditionFailed));
+
+    let fates = game.view_of(token(alias)).fates(&[&EventChange::new(&id(alias), original, None)]).expect("reads");
+    assert!(matches!(fates[..], [Fate::Replaced(_)]), "{fates:?}");
+    move_all(&mut game);
+    assert_eq!(game.view_of(token(player)).count_events(&id(player)).expect("reads"), before);
+}
+
+#[test]
+fn the_copy_of_a_replacement_keeps_its_place() {
+    let (mut game, mut events) = (Game::new(), Events::default());
+    events.append(&mut game, (0..3).map(|kind| event((0, 7, kind))).collect());
+    events.alias(&mut game, 0, 1);
+    move_all(&mut game);
+    let in_order = |game: &Game| {
+        let view = &game.views()[0];
+        let mut events = stored(view, Attribution::Merged);
+        events.sort_by_key(|(seq, _)| view.tie_keys_of(&[Seq(*seq)]).expect("reads"));
+        events
+    };
+    let contents = |events: Vec<(u64, Event)>| events.into_iter().map(|(_, event)| event).collect::<Vec<_>>();
+    let before = contents(in_order(&game));
+    for index in [0, 1, 0] {
+        let (seq, copy) = in_order(&game).remove(index);
+        let (_, writes) = plan_change(&game, EventChange::new("p1", Seq(seq), Some(Box::new(copy))));
+        assert_eq!(transact(&mut game, &writes, |_| ()), Ok(()));
+        move_all(&mut game);
+        assert_eq!(contents(in_order(&game)), before);
+    }
+}
+
+#[test]
 fn an_erased_player_receives_no_more_events() {
     let (mut game, alias, player) = split_game();
     let writes = plan_move(&game, &id(alias), 9);
@@ -446,7 +495,7 @@ fn the_records_of_moves_end_with_the_retention_of_their_events() {
     assert_eq!(move_records(&game), [1, 1, 1]);
 
     // A replica that still has the block must agree, also on a deletion that names an expired original.
-    assert_eq!(game.views()[0].originals_among(&[Seq(1)]).expect("reads").count, 0);
+    assert_eq!(game.views()[0].are_moved(&[&EventChange::new("p0", Seq(1), None)]).expect("reads"), [false]);
     assert_eq!(delete(&mut game, (Token(0), Seq(1)), Some(0), None), None);
     game.restore();
     assert_eq!(move_records(&game), [1, 2, 1]);

@@ -5,7 +5,7 @@ use galoo_storage::{
     deletion::encode_seqs,
     rollup::{
         definition::versions::RollupVersions,
-        maintain::{pending_erasure::has_pending_erasures, rebuild},
+        maintain::rebuild,
         read::{Parts, Slice, verify::verify},
     },
 };
@@ -15,8 +15,7 @@ use super::{
     *,
 };
 
-/// The ids of the rollups by player, of one that can subtract everything, and of those that keep forgotten players.
-const BY_PLAYER: u64 = 1;
+/// The ids of a rollup that can subtract everything, and of those that keep forgotten players.
 const SUMS: u64 = 4;
 const KEEPING: [u64; 3] = [2, 3, 8];
 
@@ -50,10 +49,9 @@ impl Corrected {
     fn check(&self) {
         let views = [self.world.view()];
         assert_eq!(rebuild::due(&views[0]).expect("reads"), []);
-        let is_erasing = has_pending_erasures(&views[0]).expect("reads");
         for rollup in RollupVersions::all(&views).expect("reads") {
             let id = rollup.newest.id.0;
-            if if KEEPING.contains(&id) { views[0].erased().0 > 0 } else { is_erasing && id != BY_PLAYER } {
+            if KEEPING.contains(&id) && views[0].erased().0 > 0 {
                 continue;
             }
             let (events, from_ms) = match id {

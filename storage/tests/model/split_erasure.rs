@@ -28,6 +28,8 @@ const BY_PLAYER: u64 = 1;
 const SUBTRACT: u64 = 4;
 const RECOMPUTE: u64 = 5;
 const LIMITED: u64 = 6;
+/// The id of a rollup that subtracts, and is never rebuilt.
+const DEBITED: u64 = SUBTRACT + 100 * rollups::KINDS;
 
 /// Returns a player's number by the rank of its token.
 pub(super) fn player(rank: usize) -> u8 {
@@ -104,7 +106,9 @@ struct Erased {
 impl Erased {
     fn with(game: &mut Game, ids: &[u64], events: Vec<Event>) -> Self {
         for id in ids {
-            game.apply_everywhere(|_| Body::DefineRollup(rollups::definition(*id)));
+            game.apply_everywhere(|_| {
+                Body::DefineRollup(Rollup { uses_debits: *id == DEBITED, ..rollups::definition(*id) })
+            });
         }
         game.append_events(&events);
         Self { events }
@@ -184,8 +188,8 @@ fn readers_omit_deleted_events_before_the_rebuild_starts() {
         oracle.correct(&mut game, 0, None);
         let views = game.views();
         let stored = game.versions().remove(0);
-        assert!(game.verify(&stored, 0).events > 96, "the parent cannot subtract the events of the child");
         let (served, _) = Drift::of(&views, stored, || Catalog::of(&views).map(Arc::new)).expect("reads");
+        assert_ne!(served.newest.id.0, id, "the previous release has no debits");
         assert_eq!(game.verify(&served, 0).events, 96);
         oracle.converge(&mut game);
         assert_eq!(game.verify(&game.versions()[0], 0).events, 96);
@@ -227,11 +231,49 @@ fn a_scan_of_some_tokens_after_a_split_reads_only_those_that_the_shard_owns() {
     }
 }
 
-/// A release without rebuilds leaves the state that this test has before `rebuild`.
+#[test]
+fn debits_keep_sums_exact_in_a_bucket_that_has_lost_events() {
+    for id in [DEBITED, SUBTRACT] {
+        let (mut game, mut oracle) = filled(id);
+        game.split(token(player(2)));
+        game.apply_everywhere(|_| Body::DropEventsBefore(DropEventsBefore { time_ms: 16 }));
+        game.maintain();
+        for (remainder, kind) in [(2, Some(1)), (3, None), (2, Some(2)), (4, Some(1))] {
+            oracle.correct(&mut game, remainder, kind);
+            if remainder == 3 {
+                game.split(token(player(4)));
+            }
+            assert!(!game.rebuild() || id == SUBTRACT);
+            for _ in 0..2 {
+                let (views, rollup) = (game.views(), game.versions().remove(0));
+                let (served, _) = Drift::of(&views, rollup, || Catalog::of(&views).map(Arc::new)).expect("reads");
+                rollups::check_versions(&views, &served, &oracle.events, i64::MIN, &game.shards[0].caches);
+                game.maintain();
+                game.cut_over();
+            }
+        }
+    }
+}
+
+#[test]
+fn an_erasure_after_a_split_is_visible_before_any_replica_has_stored_it() {
+    for rank in [1, 4] {
+        let (mut game, mut oracle) = filled(DEBITED);
+        game.append_events(&[event((player(rank), 3, 1))]);
+        game.split(token(player(3)));
+        oracle.forget(&mut game, player(rank).into());
+        oracle.compare(&game);
+        game.maintain();
+        game.transfer();
+        assert!(!game.rebuild());
+        oracle.compare(&game);
+    }
+}
+
 #[test]
 fn verification_detects_a_missed_erasure_and_a_rebuild_repairs_it() {
-    // Subtraction misses the child's players. Recomputation misses the players of both shards.
-    for (id, rank) in [(SUBTRACT, 4), (RECOMPUTE, 4), (RECOMPUTE, 1)] {
+    // After a split, neither shard can recompute the distinct players.
+    for (id, rank) in [(RECOMPUTE, 4), (RECOMPUTE, 1)] {
         let (mut game, mut oracle) = filled(id);
         game.split(token(player(3)));
         game.maintain();
@@ -239,8 +281,8 @@ fn verification_detects_a_missed_erasure_and_a_rebuild_repairs_it() {
         oracle.forget(&mut game, player(rank).into());
         game.maintain();
         game.transfer();
-        let verified = game.verify(&game.versions()[0], 0);
-        assert_eq!((verified.events, verified.different), (120, 20), "r{id}, rank {rank}");
+        let verified = game.verify(&game.versions()[0], 3);
+        assert_eq!((verified.events, verified.different), (100, 2), "r{id}, rank {rank}");
         assert!(game.rebuild());
         // Reads omit the player even before the new version is backfilled.
         oracle.compare(&game);
@@ -256,8 +298,7 @@ fn erasures_that_one_shard_can_apply_need_no_rebuild() {
     oracle.forget(&mut game, player(4).into());
     game.split(token(player(3)));
     // The parent has not applied the erasure yet, whereas the child already hides the events.
-    let pending = skipped(&game.views(), &game.versions()[0], 0, &(i64::MIN..i64::MAX)).expect("reads");
-    assert_eq!((pending.buckets, pending.reason), (24, Some(SkipReason::Erasure)));
+    oracle.compare(&game);
     oracle.forget(&mut game, player(1).into());
     assert!(!game.rebuild());
     oracle.converge(&mut game);
@@ -298,7 +339,7 @@ impl Feature for Erased {
 
     fn new(game: &mut Game) -> Self {
         let events = (0..18u8).map(|at| event((at % PLAYERS, i64::from(at) * 7, 1))).collect();
-        Self::with(game, &[BY_PLAYER, SUBTRACT, RECOMPUTE, LIMITED], events)
+        Self::with(game, &[BY_PLAYER, SUBTRACT, RECOMPUTE, LIMITED, DEBITED], events)
     }
 
     fn step() -> BoxedStrategy<RollupStep> {

@@ -18,8 +18,6 @@ use super::{
 };
 use crate::{Failure, output};
 
-const ALIASES_NOTE: &str = "the aliases that the import created stay";
-
 /// The results of undoing the files of one command.
 #[derive(Default)]
 struct Totals {
@@ -60,13 +58,12 @@ pub(super) async fn run(args: &ImportArgs, files: &[PathBuf], is_single: bool) -
 
 impl Totals {
     async fn undo(&mut self, client: &Client, args: &ImportArgs, file: &Path, input: Input) -> Result<(), Failure> {
-        let has_aliases = input.plan.derives_aliases();
         let manifest = find_import(client, args.game(), Start::of(&input)?).await?;
 
         let mut events = 0;
         if let Some(manifest) = &manifest {
             let mut producer_ids = manifest.producers();
-            producer_ids.extend(args.remove_aliases.then(|| aliases::source_of(manifest.producer())));
+            producer_ids.push(aliases::source_of(manifest.producer()));
             let request = UndoImportRequest {
                 game: args.game().to_owned(),
                 producer_ids,
@@ -76,8 +73,7 @@ impl Totals {
             let response = client.undo_import(request).await.map_err(undo_failure)?;
             events = response.events;
             self.aliases += response.aliases_removed;
-            let aliases_stay = has_aliases && !args.remove_aliases;
-            for entry in response.receipt.into_iter().chain(aliases_stay.then(|| ALIASES_NOTE.to_owned())) {
+            for entry in response.receipt {
                 if !self.receipt.contains(&entry) {
                     self.receipt.push(entry);
                 }

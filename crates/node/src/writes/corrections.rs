@@ -1,14 +1,11 @@
 //! Corrections: deletes the events that a query has chosen, or replaces them with changed copies.
 //!
-//! Each shard takes its part in commands of limited size, and each command is atomic. A deletion is idempotent. A
-//! replacement is not, and it must not bring back an erased player's events. So the node first checks which originals
-//! are still visible, and the shard applies the command only if nothing has been hidden since.
-//!
-//! An event that has [moved](galoo_storage::alias) has two forms. The form that the caller did not name is deleted
-//! first, so that a repeated correction still finds an event whose deletion was interrupted.
+//! [`galoo_storage::deletion::plan`] builds the steps, each of which is atomic. The shards take the events that have
+//! not moved concurrently. Moved events follow in one transaction after another, because a transaction reaches many
+//! shards, and each of its deletions would make the plans of the others outdated.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashSet},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -16,28 +13,30 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, future::BoxFuture, stream};
+use futures::{StreamExt, stream};
 use galoo_proto::{
-    GameId, Seq, ShardId, Token, TokenRange,
-    command::{DeleteEvents, command::Body, outcome, rejection::Reason},
+    ClusterVersion, GameId, ShardId, Token,
+    command::{command::Body, outcome, rejection::Reason},
     limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     pipes::PipeKind,
     validate::event_bytes,
-    value::Event,
 };
 use galoo_storage::{
-    alias::{Attribution, twins::Position},
-    deletion::{TOKENS_MAX, encode_seqs},
+    alias::plan::CORRECTED_ALIASES_MAX,
+    deletion::plan::{self, EventChange, Fate, view_of},
     rollup::{definition::versions::RollupVersions, maintain::rebuild},
     view::View,
 };
 use tokio::time::timeout;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::append::{all_kinds, check_events};
 use crate::{
-    ErrorKind, NodeError, Writes, blocking, cluster::replication::DriverError, dispatcher::retry::Retry,
+    ErrorKind, NodeError, Writes, blocking,
+    cluster::replication::DriverError,
+    dispatcher::retry::Retry,
     error::unexpected,
+    features::alias::writes::{Backlog, MOVE_TIME_MAX},
 };
 
 /// Maximum events that one command deletes. Its bitmap takes at most ten bytes for each, and usually two or fewer.
@@ -47,56 +46,13 @@ const CONCURRENT_SHARDS_MAX: usize = 32;
 /// How long a correction waits for the rebuilds of rollups to start. The rebuilder starts the remaining ones.
 const REBUILD_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The deletion or replacement of one event.
-#[derive(Debug)]
-pub struct EventChange {
-    /// A token of the event's shard.
-    token: Token,
-    /// Whether `token` is that of the event's player. Only then may rollups look for the event under it.
-    is_of_player: bool,
-    seq: Seq,
-    /// The event to store instead. It must have the same player.
-    pub replacement: Option<Box<Event>>,
-}
-
-impl EventChange {
-    /// Returns the change of an event of the player with the token `player`. `seq` is its number in her shard.
-    pub fn of_player(player: Token, seq: Seq, replacement: Option<Box<Event>>) -> Self {
-        Self { token: player, is_of_player: true, seq, replacement }
-    }
-
-    /// Returns the deletion of an event whose player is unknown. If the shard of `range` has split meanwhile, only its
-    /// first half deletes the event.
-    pub(super) fn deletion_in(range: TokenRange, seq: Seq) -> Self {
-        Self { token: Token(range.start), is_of_player: false, seq, replacement: None }
-    }
-
-    /// Returns a key that identifies the event among the changes of one correction.
-    pub fn position(&self) -> Position {
-        (self.token, self.seq)
-    }
-}
-
 /// The result of [`Writes::correct_events`].
 #[derive(Debug)]
 pub struct Corrected {
-    /// The number of changes that were applied or skipped.
-    pub done: usize,
-    /// The number of replacements that were skipped, because their original was deleted, replaced, moved or erased first.
-    pub skipped: usize,
-    /// The first failure. Further changes may then have been applied.
+    /// The number of changes that were applied. Without a failure, the other events were deleted, erased or expired.
+    pub changed: usize,
+    /// The first failure. If it is retryable, further changes may have been applied.
     pub failure: Option<NodeError>,
-}
-
-/// The events that a correction changes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Target {
-    /// Those that the caller has named.
-    Named,
-    /// The other forms of moved events.
-    Twins,
-    /// The originals of an alias that is being removed.
-    Originals,
 }
 
 /// One correction, which the tasks of its shards share.
@@ -104,160 +60,190 @@ struct Correction<'c> {
     writes: &'c Arc<Writes>,
     game: &'c str,
     id: GameId,
-    target: Target,
-    done: AtomicUsize,
-    skipped: AtomicUsize,
+    changed: AtomicUsize,
 }
 
-fn deletion((token, seq): Position) -> EventChange {
-    EventChange::of_player(token, seq, None)
+/// Changes that take one step, unless their shard splits or their aliases share a player.
+struct Batch {
+    changes: Vec<EventChange>,
+    /// Whether an attempt with an unknown outcome may have applied changes that are still in the batch.
+    is_in_doubt: bool,
 }
 
-/// Removes the changes of the next command from the end of `changes`, and returns them in reverse order.
-fn take_batch(changes: &mut Vec<EventChange>) -> Vec<EventChange> {
-    let mut batch = Vec::new();
-    let mut bytes = 0;
-    while let Some(change) = changes.pop() {
-        let events_max = if change.replacement.is_some() { BATCH_EVENTS_MAX } else { DELETED_EVENTS_MAX };
-        bytes += change.replacement.as_deref().map_or(0, event_bytes);
-        batch.push(change);
-        if batch.len() >= events_max || bytes >= BATCH_BYTES_MAX / 2 {
-            break;
+impl Batch {
+    /// Takes the next batch from the end of `changes`. It has at most `tokens_max` runs of equal tokens.
+    fn take(changes: &mut Vec<EventChange>, tokens_max: usize) -> Self {
+        let mut batch: Vec<EventChange> = Vec::new();
+        let mut bytes = 0;
+        let mut tokens = 0;
+        while let Some(change) = changes.last() {
+            let events_max = if change.replacement.is_some() { BATCH_EVENTS_MAX } else { DELETED_EVENTS_MAX };
+            tokens += usize::from(batch.last().is_none_or(|last| last.position().0 != change.position().0));
+            if batch.len() >= events_max || bytes >= BATCH_BYTES_MAX / 2 || tokens > tokens_max {
+                break;
+            }
+            bytes += change.replacement.as_deref().map_or(0, event_bytes);
+            batch.extend(changes.pop());
         }
+        Self { changes: batch, is_in_doubt: false }
     }
-    batch
+
+    fn tokens(&self) -> Vec<Token> {
+        let tokens: BTreeSet<Token> = self.changes.iter().map(|change| change.position().0).collect();
+        tokens.into_iter().collect()
+    }
+
+    /// Removes the changes whose events are gone, and returns how many of them an attempt in doubt has applied. Blocks.
+    ///
+    /// # Errors
+    /// Another correction has replaced some of the events.
+    fn drop_gone(&mut self, views: &[View]) -> Result<usize, NodeError> {
+        let mut gone = HashSet::new();
+        let mut applied = 0;
+        for view in views {
+            let own = owned_by(view, &self.changes);
+            let fates = view.fates(&own)?;
+            let replaced = own.iter().zip(&fates).filter_map(|(change, fate)| match fate {
+                Fate::Replaced(by) => Some((*change, *by)),
+                Fate::Stored | Fate::Gone => None,
+            });
+
+            // A step is atomic, so one replacement tells whether it was ours.
+            let replaced: Vec<_> = replaced.collect();
+            if let Some((change, by)) = replaced.first() {
+                if !self.is_in_doubt || change.replacement.is_none() {
+                    return Err(NodeError::EventsReplaced(replaced.len()));
+                }
+                if !view.has_replacement(change, *by)? {
+                    return Err(NodeError::OutcomeUnknown { shard: view.shard() });
+                }
+            }
+            for (change, fate) in own.iter().zip(fates).filter(|(_, fate)| *fate != Fate::Stored) {
+                applied += usize::from(self.is_in_doubt && (fate != Fate::Gone || change.replacement.is_none()));
+                gone.insert(change.position());
+            }
+        }
+        self.changes.retain(|change| !gone.contains(&change.position()));
+        Ok(applied)
+    }
 }
 
-/// Deletes events whose other form is deleted next. They do not count as changes.
-fn delete_twins<'c>(correction: &Correction<'c>, twins: Vec<Position>) -> BoxFuture<'c, Result<(), NodeError>> {
-    let (done, skipped) = Default::default();
-    let correction = Correction { done, skipped, target: Target::Twins, ..*correction };
-    Box::pin(async move { correction.apply(twins.into_iter().map(deletion).collect()).await })
+/// Returns the changes that belong to the shard of `view`.
+fn owned_by<'c>(view: &View, changes: &'c [EventChange]) -> Vec<&'c EventChange> {
+    changes.iter().filter(|change| view.range().contains(change.position().0)).collect()
+}
+
+fn changing(shard: ShardId) -> NodeError {
+    NodeError::Unavailable {
+        shard,
+        reason: DriverError::NotReady("a split, an erasure, a deletion, an alias or retention has changed it"),
+    }
 }
 
 impl Correction<'_> {
-    /// Applies changes to any shards, and returns the first failure.
     async fn apply(&self, changes: Vec<EventChange>) -> Result<(), NodeError> {
+        let changes = self.writes.check_correction(self.game, changes).await?;
         let routed = self.writes.dispatcher.game(self.game).await?;
         let mut by_shard: Vec<Vec<EventChange>> = routed.shards.iter().map(|_| Vec::new()).collect();
         for change in changes {
-            by_shard[routed.shards.position(change.token)].push(change);
+            by_shard[routed.shards.position(change.position().0)].push(change);
         }
 
         // One shard's failure does not cancel the others, so that the count of applied changes is exact for them.
         let shards: Vec<_> = by_shard.into_iter().map(|changes| self.apply_shard(changes)).collect();
-        let results: Vec<_> = stream::iter(shards).buffer_unordered(CONCURRENT_SHARDS_MAX).collect().await;
-        results.into_iter().collect()
+        let mut results: Vec<_> = stream::iter(shards).buffer_unordered(CONCURRENT_SHARDS_MAX).collect().await;
+        results.sort_by_key(|result| !result.as_ref().is_err_and(NodeError::is_retryable));
+        let mut moved = results.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+
+        moved.sort_unstable_by_key(|change| std::cmp::Reverse(change.position()));
+        while !moved.is_empty() {
+            self.writes.require_corrections_of_moves()?;
+            self.apply_batch(Batch::take(&mut moved, CORRECTED_ALIASES_MAX), None).await?;
+        }
+        Ok(())
     }
 
-    /// Deletes the originals of the copies among `changes`.
-    async fn delete_originals(&self, changes: &[EventChange]) -> Result<(), NodeError> {
-        let mut tokens: Vec<_> = changes.iter().map(|change| change.token).collect();
-        tokens.sort_unstable();
-        tokens.dedup();
-        if tokens.is_empty() {
-            return Ok(());
-        }
-        let views = self.writes.reads.open_views(self.game, Some(&tokens), &Default::default()).await?.views;
-        let mut originals = Vec::new();
-        for view in views.into_iter().filter(|view| view.state().has_aliases) {
-            let own = changes.iter().filter(|change| view.range().contains(change.token));
-            let seqs: Vec<_> = own.map(|change| change.seq).collect();
-            originals.extend(blocking(move || view.originals_of(&seqs)).await??);
-        }
-        delete_twins(self, originals).await
-    }
-
-    /// Deletes the copies of the originals among `seqs`, and returns the number of those originals.
-    async fn delete_copies(&self, view: View, seqs: Vec<Seq>) -> Result<u64, NodeError> {
-        let originals = blocking(move || view.originals_among(&seqs)).await??;
-        if originals.by_player.is_empty() {
-            return Ok(originals.count);
-        }
-        let tokens: Vec<_> = originals.by_player.keys().map(|player| Token::of(player)).collect();
-        let views = self.writes.reads.resolved_views(self.game, &tokens).await?;
-        let find = move || -> galoo_storage::Result<Vec<Position>> {
-            let mut copies = Vec::new();
-            for (player, positions) in &originals.by_player {
-                for view in views.iter().filter(|view| view.range().contains(Token::of(player))) {
-                    copies.extend(view.copies_of(player, positions)?);
-                }
-            }
-            Ok(copies)
-        };
-        delete_twins(self, blocking(find).await??).await?;
-        Ok(originals.count)
-    }
-
-    /// Applies the changes of one shard, oldest event first, so that a player's replacements keep their order.
-    async fn apply_shard(&self, mut changes: Vec<EventChange>) -> Result<(), NodeError> {
-        changes.sort_unstable_by_key(|change| std::cmp::Reverse(change.seq));
+    /// Applies the changes of one shard, oldest event first, so that a player's replacements keep their order. Returns
+    /// those whose events have moved.
+    async fn apply_shard(&self, mut changes: Vec<EventChange>) -> Result<Vec<EventChange>, NodeError> {
+        let mut moved = Vec::new();
+        changes.sort_unstable_by_key(|change| std::cmp::Reverse(change.position().1));
         while !changes.is_empty() {
-            let mut batch = take_batch(&mut changes);
-            let retry = Retry::start();
-            let mut may_be_applied = false;
+            self.apply_batch(Batch::take(&mut changes, usize::MAX), Some(&mut moved)).await?;
+        }
+        Ok(moved)
+    }
 
-            // After a split, the batch needs a command for each half.
-            while let Some(first) = batch.first() {
-                match self.apply_part(first.token, &batch, &mut may_be_applied).await {
-                    Ok(range) => batch.retain(|change| !range.contains(change.token)),
-                    Err(error) => retry.pause_after(error).await?,
+    /// Applies a batch with commands, and leaves its moved events in `moved`. Without that, it takes transactions.
+    async fn apply_batch(&self, mut batch: Batch, mut moved: Option<&mut Vec<EventChange>>) -> Result<(), NodeError> {
+        let mut retry = Retry::start();
+        while !batch.changes.is_empty() {
+            let views = match self.views(&batch.tokens()).await {
+                Ok(views) => views,
+                Err(error) => {
+                    retry.pause_after(error).await?;
+                    continue;
+                }
+            };
+
+            let checked = blocking(move || (batch.drop_gone(&views), batch, views)).await?;
+            let (applied, views);
+            (applied, batch, views) = checked;
+            let stepped = match (applied, moved.as_deref_mut()) {
+                // No later view can tell more about the attempt in doubt.
+                (Err(error @ NodeError::OutcomeUnknown { .. }), _) => return Err(error),
+                (Err(error), _) => Err(error),
+                (Ok(applied), moved) => {
+                    self.changed.fetch_add(applied, Ordering::Relaxed);
+                    match moved {
+                        Some(moved) => self.propose_next(&mut batch, views, moved).await,
+                        None => self.transact_next(&mut batch, views).await,
+                    }
+                }
+            };
+            match stepped {
+                Ok(()) => retry = Retry::start(),
+                Err(error) => {
+                    batch.is_in_doubt |= error.kind() == ErrorKind::OutcomeUnknown;
+                    retry.pause_after(error).await?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Applies the changes in `batch` that belong to the shard of `token`, and returns that shard's range.
-    async fn apply_part(
-        &self,
-        token: Token,
-        batch: &[EventChange],
-        may_be_applied: &mut bool,
-    ) -> Result<TokenRange, NodeError> {
-        let game = self.writes.dispatcher.game(self.game).await?;
-        if game.record.id != self.id.0 {
+    /// Opens the shards of `tokens`, with all committed transactions of those players.
+    async fn views(&self, tokens: &[Token]) -> Result<Vec<View>, NodeError> {
+        let views = self.writes.reads.resolved_views(self.game, tokens).await?;
+        if views.iter().any(|view| view.state().game != self.id.0) {
             return Err(NodeError::InvalidState(format!("game {:?} was replaced after the query", self.game)));
         }
-        let (shard, range) = game.shards.find(token);
-        let mut part: Vec<_> = batch.iter().filter(|change| range.contains(change.token)).collect();
-        let count = part.len();
+        Ok(views)
+    }
 
-        let mut command = DeleteEvents { range: Some(range.into()), ..DeleteEvents::default() };
-        if part.iter().any(|change| change.replacement.is_some()) {
-            let mut view = self.view(shard, &part).await?;
-            if self.target == Target::Originals {
-                // The copies may be in this shard, so the view must be from after their deletion.
-                self.delete_copies(view, part.iter().map(|change| change.seq).collect()).await?;
-                view = self.view(shard, &part).await?.attributed(Attribution::AsSent);
-            } else {
-                // An event that has moved since the query is not visible, so it is skipped.
-                command.moved = Some(0);
-            }
-            command.hidden_hlc = Some(retain_visible(view.clone(), &mut part).await?);
-            let seqs: Vec<_> =
-                part.iter().filter(|change| change.replacement.is_some()).map(|change| change.seq).collect();
-            command.tie_keys = blocking(move || view.tie_keys_of(&seqs)).await??;
-            command.replacements = part.iter().filter_map(|change| change.replacement.as_deref()).cloned().collect();
-        } else if self.target == Target::Named {
-            let seqs = part.iter().map(|change| change.seq).collect();
-            command.moved = Some(self.delete_copies(self.view(shard, &part).await?, seqs).await?);
-        }
-        if !command.replacements.is_empty() {
+    /// Applies the changes in the shard of the batch's first one, except those of moved events, which go to `moved`.
+    async fn propose_next(
+        &self,
+        batch: &mut Batch,
+        views: Vec<View>,
+        moved: &mut Vec<EventChange>,
+    ) -> Result<(), NodeError> {
+        let Some(first) = batch.changes.first() else { return Ok(()) };
+        let view = view_of(&views, first.position().0).clone();
+        let (shard, range) = (view.shard(), view.range());
+        let own: Vec<_> = owned_by(&view, &batch.changes).into_iter().cloned().collect();
+        let plan = move || -> galoo_storage::Result<_> {
+            let are_moved = view.are_moved(&own.iter().collect::<Vec<_>>())?;
+            let (moved, unmoved): (Vec<_>, Vec<_>) = own.iter().zip(are_moved).partition(|(_, is_moved)| *is_moved);
+            let unmoved: Vec<_> = unmoved.into_iter().map(|(change, _)| change).collect();
+            let moved: Vec<_> = moved.into_iter().map(|(change, _)| change.clone()).collect();
+            Ok((view.deletion_of(&unmoved)?, unmoved.len(), moved))
+        };
+        let (mut command, count, left) = blocking(plan).await??;
+
+        if count > 0 {
             command.properties = all_kinds(check_events(&command.replacements)?.iter().flatten())?;
-        }
-
-        // Originals that an earlier attempt has replaced are no longer visible either.
-        let skipped = if *may_be_applied { 0 } else { count - part.len() };
-        if !part.is_empty() {
-            command.seqs = encode_seqs(part.iter().map(|change| change.seq));
-            let tokens: BTreeSet<u64> = part.iter().map(|change| change.token.0).collect();
-            if tokens.len() <= TOKENS_MAX && part.iter().all(|change| change.is_of_player) {
-                command.tokens = tokens.into_iter().collect();
-            }
-            let proposed = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await;
-            *may_be_applied |= proposed.as_ref().is_err_and(|error| error.kind() == ErrorKind::OutcomeUnknown);
-            let outcome = proposed?;
+            let outcome = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await?;
             match &outcome.result {
                 Some(outcome::Result::Done(_)) => {}
                 Some(outcome::Result::Rejected(rejection))
@@ -268,35 +254,51 @@ impl Correction<'_> {
                 _ => return Err(unexpected(shard, &outcome)),
             }
         }
-        self.done.fetch_add(count, Ordering::Relaxed);
-        self.skipped.fetch_add(skipped, Ordering::Relaxed);
-        Ok(range)
+        self.changed.fetch_add(count, Ordering::Relaxed);
+        batch.changes.retain(|change| !range.contains(change.position().0));
+        moved.extend(left);
+        Ok(())
     }
 
-    /// Opens a view of `shard`, which must own all changes of `part`.
-    async fn view(&self, shard: ShardId, part: &[&EventChange]) -> Result<View, NodeError> {
-        let opened = self.writes.reads.open_views(self.game, Some(&[part[0].token]), &Default::default()).await?;
-        // A view from after a split would lack the events of the other half.
-        let is_whole =
-            |view: &View| view.shard() == shard && part.iter().all(|change| view.range().contains(change.token));
-        opened.views.into_iter().find(is_whole).ok_or_else(|| changing(shard))
-    }
-}
+    /// Applies the changes of the batch's moved events, as far as their aliases have distinct players.
+    async fn transact_next(&self, batch: &mut Batch, views: Vec<View>) -> Result<(), NodeError> {
+        let (tokens, of_aliases) = (batch.tokens(), views.clone());
+        let Some(shard) = views.first().map(View::shard) else { return Ok(()) };
+        let choose = move || -> galoo_storage::Result<_> {
+            let mut ids = HashSet::new();
+            let mut chosen = Vec::new();
+            let mut players = Vec::new();
+            for token in tokens {
+                let (alias, player) = view_of(&of_aliases, token).alias_at(token)?.unwrap_or_default();
+                if ids.insert(alias) && (player.is_empty() || ids.insert(player.clone())) {
+                    chosen.push(token);
+                    players.extend((!player.is_empty()).then(|| Token::of(&player)));
+                }
+            }
+            Ok((chosen, players))
+        };
+        let (chosen, players) = blocking(choose).await??;
 
-/// Removes the changes whose event a shard no longer shows. Returns the time of its last erasure or deletion.
-async fn retain_visible(view: View, part: &mut Vec<&EventChange>) -> Result<u64, NodeError> {
-    let last_hidden = view.last_hidden();
-    let seqs: Vec<_> = part.iter().map(|change| change.seq).collect();
-    let visible = blocking(move || view.has_events(&seqs)).await??;
-    let mut visible = visible.into_iter();
-    part.retain(|_| visible.next() == Some(true));
-    Ok(last_hidden.0)
-}
+        let targets = if players.is_empty() { Vec::new() } else { self.views(&players).await? };
+        let is_chosen = |change: &EventChange| chosen.binary_search(&change.position().0).is_ok();
+        let changes: Vec<_> = batch.changes.iter().filter(|change| is_chosen(change)).cloned().collect();
+        let count = changes.len();
+        let writes =
+            blocking(move || plan::transaction(&views, &targets, &changes.iter().collect::<Vec<_>>())).await??;
 
-fn changing(shard: ShardId) -> NodeError {
-    NodeError::Unavailable {
-        shard,
-        reason: DriverError::NotReady("a split, an erasure, a deletion, an alias or retention has changed it"),
+        let replaced = writes.iter().filter(|(write, _)| !write.events.is_empty());
+        let mut backlog: Vec<_> = replaced.map(|(write, _)| Backlog::new(write.player_id.clone())).collect();
+        if !writes.is_empty() {
+            self.writes.transact_aliases(self.game, writes).await?.map_err(|_| changing(shard))?;
+            self.changed.fetch_add(count, Ordering::Relaxed);
+        }
+        batch.changes.retain(|change| !is_chosen(change));
+
+        // The replacements are stored, so a failure from here on only leaves them to the mover.
+        if let Ok(Err(failure)) = timeout(MOVE_TIME_MAX, self.writes.move_events(self.game, &mut backlog)).await {
+            debug!(game = self.game, %failure, "moving updated events failed; retrying in the background");
+        }
+        Ok(())
     }
 }
 
@@ -309,11 +311,13 @@ impl Writes {
     /// Describes what a correction cannot change. `earliest_ms` is the earliest time of its events.
     pub async fn correction_receipt(&self, game: &str, earliest_ms: i64) -> Result<Vec<String>, NodeError> {
         let views = self.reads.game_views(game).await?;
+        let has_debits = self.local.cluster_version() >= ClusterVersion::V5;
         let rollups = blocking(move || -> galoo_storage::Result<Vec<String>> {
             let uncorrected = |RollupVersions { newest, .. }: RollupVersions| {
                 let from_ms = rebuild::correctable_from(&views, &newest).filter(|from_ms| earliest_ms < *from_ms)?;
-                // After a split, the cells may be in another shard than the events.
-                let is_split = !newest.groups_by_player() && views.iter().any(|view| view.state().split.is_some());
+                // Before version 5, a split leaves the cells in another shard than the events, without debits.
+                let is_split =
+                    !has_debits && !newest.groups_by_player() && views.iter().any(|view| view.state().split.is_some());
                 if !is_split && newest.subtracts() {
                     return None;
                 }
@@ -339,29 +343,45 @@ impl Writes {
     }
 
     /// Applies changes to distinct events of the game with the `id` from [`Self::begin_correction`], and starts the
-    /// rebuilds that its rollups need.
+    /// rebuilds that its rollups need. The changes must all be deletions, or all be replacements.
     pub async fn correct_events(self: &Arc<Self>, game: &str, id: GameId, changes: Vec<EventChange>) -> Corrected {
-        let (done, skipped) = Default::default();
-        let correction = Correction { writes: self, game, id, target: Target::Named, done, skipped };
-        let failure = match correction.delete_originals(&changes).await {
-            Ok(()) => correction.apply(changes).await.err(),
-            Err(failure) => Some(failure),
-        };
-
+        let correction = Correction { writes: self, game, id, changed: AtomicUsize::new(0) };
+        let failure = Box::pin(correction.apply(changes)).await.err();
         if let Ok(Err(failure)) = timeout(REBUILD_WAIT_MAX, self.rebuild_missed_rollups(game, None)).await {
             warn!(game, %failure, "rollup rebuild after a deletion failed; retrying");
         }
-        Corrected { done: correction.done.into_inner(), skipped: correction.skipped.into_inner(), failure }
+        Corrected { changed: correction.changed.into_inner(), failure }
     }
 
-    /// Deletes the copies of originals of an alias that no longer moves events, and replaces the originals.
-    pub(crate) async fn replace_originals(
-        self: &Arc<Self>,
+    /// Makes `changes` name the originals of moved events, and fails for what would stop their correction halfway.
+    pub(super) async fn check_correction(
+        &self,
         game: &str,
-        id: GameId,
-        changes: Vec<EventChange>,
-    ) -> Result<(), NodeError> {
-        let (done, skipped) = Default::default();
-        Correction { writes: self, game, id, target: Target::Originals, done, skipped }.apply(changes).await
+        mut changes: Vec<EventChange>,
+    ) -> Result<Vec<EventChange>, NodeError> {
+        let views = self.reads.resolved_game_views(game).await?;
+        let check = move || -> galoo_storage::Result<_> {
+            plan::name_originals(&views, &mut changes)?;
+            let mut has_moved = false;
+            let mut replaced = 0;
+            for view in &views {
+                let own = owned_by(view, &changes);
+                has_moved |= view.are_moved(&own)?.contains(&true);
+                if view.state().has_tie_keys {
+                    replaced += view.fates(&own)?.iter().filter(|fate| matches!(fate, Fate::Replaced(_))).count();
+                }
+            }
+            Ok((changes, has_moved, replaced))
+        };
+        let (changes, has_moved, replaced) = blocking(check).await??;
+        if has_moved {
+            self.require_corrections_of_moves()?;
+        }
+        if replaced > 0 { Err(NodeError::EventsReplaced(replaced)) } else { Ok(changes) }
+    }
+
+    /// Fails unless every node can change both forms of a moved event atomically.
+    pub(crate) fn require_corrections_of_moves(&self) -> Result<(), NodeError> {
+        self.local.require_version(ClusterVersion::V5, "changing events that an alias has moved")
     }
 }

@@ -24,11 +24,8 @@ use galoo_storage::{scan::EventFilter, view::View};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{
-    append::{AppendOptions, check_event},
-    corrections::EventChange,
-};
-use crate::{NodeError, Writes, blocking, error::unexpected, ingest::policy::Policy};
+use super::append::{AppendOptions, check_event};
+use crate::{EventChange, NodeError, Writes, blocking, error::unexpected, ingest::policy::Policy};
 
 /// The size of dead letters at which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
@@ -49,9 +46,9 @@ pub struct QuarantinedEvent {
     /// When the event was quarantined, in Unix milliseconds.
     #[serde(skip)]
     pub quarantined_ms: i64,
-    /// The token of the dead letter's row, its sequence number and its HLC.
+    /// The id of the dead letter's row, its sequence number and its HLC.
     #[serde(skip)]
-    position: (Token, u64, u64),
+    position: (String, u64, u64),
 }
 
 impl QuarantinedEvent {
@@ -59,7 +56,7 @@ impl QuarantinedEvent {
         let unreadable = || NodeError::Internal("a quarantined event has an unsupported format".to_owned());
         let letter = stored.event.as_ref().ok_or_else(unreadable)?;
         let parsed: Self = serde_json::from_str(&letter.properties).map_err(|_| unreadable())?;
-        let position = (Token::of(&letter.player_id), stored.seq, stored.ingest_hlc);
+        let position = (letter.player_id.clone(), stored.seq, stored.ingest_hlc);
         Ok(Self { quarantined_ms: letter.event_time_ms, position, ..parsed })
     }
 
@@ -238,7 +235,7 @@ impl Writes {
         let filter = move || -> galoo_storage::Result<_> {
             let mut left = Vec::new();
             for view in views {
-                let own = || page.iter().filter(|letter| view.range().contains(letter.position.0));
+                let own = || page.iter().filter(|letter| view.range().contains(Token::of(&letter.position.0)));
                 let is_stored = view.has_events(&own().map(|letter| Seq(letter.position.1)).collect::<Vec<_>>())?;
                 left.extend(own().zip(is_stored).filter(|(_, is_stored)| *is_stored).map(|(letter, _)| letter.clone()));
             }
@@ -264,8 +261,8 @@ impl Writes {
             return Ok(());
         }
         let mut changes = Vec::new();
-        for &QuarantinedEvent { position: (token, seq, _), .. } in letters {
-            changes.push(EventChange::of_player(token, Seq(seq), None));
+        for QuarantinedEvent { position: (row, seq, _), .. } in letters {
+            changes.push(EventChange::new(row, Seq(*seq), None));
         }
         let id = GameId(self.dispatcher.game(SYSTEM_GAME).await?.record.id);
         self.correct_events(SYSTEM_GAME, id, changes).await.failure.map_or(Ok(()), Err)

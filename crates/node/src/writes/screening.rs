@@ -30,13 +30,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     append::{AppendOptions, PartResult, check_event, is_import},
-    corrections::EventChange,
     idempotency,
     quarantine::dead_letter,
     reroute::parts_of,
 };
 use crate::{
-    NodeError, Writes,
+    EventChange, NodeError, Writes,
     ingest::{
         batch::{Arrival, RejectionScope, Screened, is_clock_wrong},
         policy::{Finding, Policy},

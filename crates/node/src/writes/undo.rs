@@ -1,24 +1,24 @@
 //! Undoes an import: deletes the events that its named sources have stored, by their sequence numbers.
 //!
 //! The shards know those numbers, so equal events of other clients stay. Each step is idempotent, and the steps are
-//! repeated until the shards report the same appends before and after them. That covers a split, and an import that
-//! was still running.
+//! repeated until the shards report the same appends before and after them, and none of their events. That covers a
+//! split, a concurrent update, and an import that was still running.
 
 use std::sync::Arc;
 
 use futures::future::try_join_all;
 use galoo_proto::{
-    GameId, Hlc, Seq, ShardId, Token, TokenRange,
+    Hlc, ShardId, Token, TokenRange,
     admin::{UndoImportRequest, UndoImportResponse},
     command::{CloseSource, command::Body, outcome},
     ids::producer_group,
     record::SourceAppend,
     validate,
 };
-use galoo_storage::view::View;
+use galoo_storage::{deletion::plan::view_of, view::View};
 
-use super::{corrections::EventChange, reroute::is_rerouted};
-use crate::{NodeError, Writes, blocking, error::unexpected};
+use super::reroute::is_rerouted;
+use crate::{EventChange, NodeError, Writes, blocking, error::unexpected};
 
 /// Maximum number of sources in a request.
 const SOURCES_MAX: usize = 100;
@@ -29,8 +29,6 @@ const ATTEMPTS_MAX: usize = 10;
 
 const QUARANTINE_NOTE: &str =
     "events that were quarantined stay, even if they were replayed; run PURGE QUARANTINE before a new import";
-const UPDATED_NOTE: &str =
-    "events were updated after the import; those that an UPDATE has replaced stay, and a new import would repeat them";
 
 /// The appends of one source in one shard.
 #[derive(PartialEq)]
@@ -47,8 +45,8 @@ struct Part {
 struct Import {
     parts: Vec<Part>,
     events: u64,
-    /// Whether a shard has replaced any events since it stored some of the import.
-    may_be_updated: bool,
+    /// The deletions of the first [`CORRECTED_EVENTS_MAX`] events that remain, or of their replacements.
+    deletions: Vec<EventChange>,
 }
 
 impl Import {
@@ -56,16 +54,19 @@ impl Import {
     fn read(views: &[View], producer_ids: &[String]) -> Result<Self, NodeError> {
         let mut import = Self::default();
         for id in producer_ids {
-            let token = Token::of(producer_group(id));
-            let home = views.iter().find(|view| view.range().contains(token)).expect("INV-M1: shards cover the ring");
+            let home = view_of(views, Token::of(producer_group(id)));
             let Some(registered_at) = home.source_registration(id)? else { continue };
             for view in views {
                 let shard = view.shard();
                 let appends = view.source_appends(id, registered_at)?.ok_or_else(|| unknown(shard, registered_at))?;
                 import.events += view.count_appended(&appends)?;
-                import.may_be_updated |= appends.iter().any(|append| append.hlc < view.state().replaced_hlc);
                 import.parts.push(Part { shard, range: view.range(), producer_id: id.clone(), registered_at, appends });
             }
+        }
+        for view in views {
+            let own = import.parts.iter().filter(|part| part.shard == view.shard());
+            let appends: Vec<_> = own.flat_map(|part| &part.appends).collect();
+            import.deletions.extend(view.deletions_of(&appends, CORRECTED_EVENTS_MAX - import.deletions.len())?);
         }
         Ok(import)
     }
@@ -114,20 +115,26 @@ impl Writes {
             return self.undo_response(game, &import).await;
         }
 
+        // A refusal must come before the sources are closed.
+        self.check_correction(game, import.deletions.clone()).await?;
         let mut attempts = 0;
         let mut response = loop {
             let response = self.undo_response(game, &import).await?;
             let closings: Vec<_> = import.parts.iter().map(|part| self.close_source(part)).collect();
             let is_closed = !try_join_all(closings).await?.contains(&false);
-            self.delete_parts(game, id, &import.parts).await?;
+            let has_all = import.deletions.len() < CORRECTED_EVENTS_MAX;
+            let failure = self.correct_events(game, id, std::mem::take(&mut import.deletions)).await.failure;
+            failure.filter(|failure| !matches!(failure, NodeError::EventsReplaced(_))).map_or(Ok(()), Err)?;
 
             let after = self.read_import(&request).await?;
-            if is_closed && after.parts == import.parts {
+            if is_closed && after.parts == import.parts && after.deletions.is_empty() {
                 break response;
             }
-            attempts += 1;
+            attempts += usize::from(has_all);
             if attempts >= ATTEMPTS_MAX {
-                return Err(NodeError::InvalidState("the game's shards keep splitting; repeat the undo".to_owned()));
+                return Err(NodeError::InvalidState(
+                    "the game's shards or events keep changing; repeat the undo".to_owned(),
+                ));
             }
             import = after;
         };
@@ -148,7 +155,7 @@ impl Writes {
     }
 
     async fn read_import(&self, request: &UndoImportRequest) -> Result<Import, NodeError> {
-        let views = self.reads.game_views(&request.game).await?;
+        let views = self.reads.resolved_game_views(&request.game).await?;
         let producer_ids = request.producer_ids.clone();
         blocking(move || Import::read(&views, &producer_ids)).await?
     }
@@ -158,9 +165,6 @@ impl Writes {
             Some(earliest_ms) => self.correction_receipt(game, earliest_ms).await?,
             None => Vec::new(),
         };
-        if import.may_be_updated {
-            receipt.push(UPDATED_NOTE.to_owned());
-        }
         if self.dispatcher.game(game).await?.record.ingest_policy.is_some() {
             receipt.push(QUARANTINE_NOTE.to_owned());
         }
@@ -181,23 +185,5 @@ impl Writes {
             _ if is_rerouted(&outcome) => Ok(false),
             _ => Err(unexpected(part.shard, &outcome)),
         }
-    }
-
-    async fn delete_parts(self: &Arc<Self>, game: &str, id: GameId, parts: &[Part]) -> Result<(), NodeError> {
-        let mut changes = Vec::new();
-        for part in parts {
-            for append in &part.appends {
-                for seq in append.first_seq..append.first_seq + u64::from(append.count) {
-                    changes.push(EventChange::deletion_in(part.range, Seq(seq)));
-                }
-                if changes.len() >= CORRECTED_EVENTS_MAX {
-                    self.correct_events(game, id, std::mem::take(&mut changes)).await.failure.map_or(Ok(()), Err)?;
-                }
-            }
-        }
-        if changes.is_empty() {
-            return Ok(());
-        }
-        self.correct_events(game, id, changes).await.failure.map_or(Ok(()), Err)
     }
 }

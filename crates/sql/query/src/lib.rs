@@ -303,7 +303,19 @@ impl Engine {
         let partitions = self.options.partitions.min(useful.max(2));
         let game = game.into();
         let assumed = AssumedTypes::default();
-        GameTables { game, snapshot, rollups, session, cache, layouts, partitions, depth: 0, assumed }.context()
+        GameTables {
+            game,
+            snapshot,
+            rollups,
+            session,
+            cache,
+            layouts,
+            partitions,
+            depth: 0,
+            assumed,
+            orders_ties: false,
+        }
+        .context()
     }
 }
 

@@ -8,11 +8,12 @@ use galoo_proto::{
     RollupId, Seq, Token,
     command::{
         AliasChange, ExpireMoves, Outcome,
-        alias_change::{MoveIn, MoveOut, Step},
+        alias_change::{Correct, MoveIn, MoveOut, Step},
         rejection::Reason,
     },
     limits::ALIASES_PER_PLAYER_MAX,
     record::{Identity, Intent, Link, Move, MovedBlock},
+    value::Event,
 };
 use prost::Message;
 use roaring::RoaringTreemap;
@@ -85,13 +86,13 @@ impl ApplyBatch {
         Ok(is_alias.then(|| rejected(Reason::CellConflict, 0, detail())))
     }
 
-    /// Returns the rejection of a change for `player` with `events` new events, if there is one.
+    /// Returns the rejection of a change for `player` whose write has `events`, if there is one.
     ///
     /// `PRECONDITION_FAILED` means that the proposer's read is outdated, and `CELL_CONFLICT` that the alias has state.
     pub(crate) fn check_alias_change(
         &self,
         player: &str,
-        events: usize,
+        events: &[Event],
         change: &AliasChange,
     ) -> Result<Option<Outcome>> {
         let identity = self.identity(player)?;
@@ -115,8 +116,11 @@ impl ApplyBatch {
                     && decode_seqs(&out.seqs).is_ok_and(|seqs| seqs.iter().all(is_covered))
             }
             Some(Step::MoveIn(MoveIn { alias, seqs, .. })) => {
-                let has_each = decode_seqs(seqs).is_ok_and(|seqs| seqs.len() == events as u64);
-                identity.aliases.contains(alias) && events > 0 && has_each
+                let has_each = decode_seqs(seqs).is_ok_and(|seqs| seqs.len() == events.len() as u64);
+                identity.aliases.contains(alias) && !events.is_empty() && has_each
+            }
+            Some(Step::Correct(Correct { seqs, hidden_hlc, tie_keys })) => {
+                tie_keys.len() == events.len() && self.check_deletion(seqs, *hidden_hlc, events).is_none()
             }
             Some(Step::Leave(_) | Step::Detach(_) | Step::RemoveAlias(_)) if self.format < REMOVED_SINCE_FORMAT => {
                 false
@@ -160,14 +164,14 @@ impl ApplyBatch {
                 }
             }),
             Step::MoveOut(out) => self.move_out(player, out),
-            Step::MoveIn(MoveIn { alias, seqs, ranks }) => {
+            Step::Correct(Correct { seqs, tie_keys, .. }) => {
+                self.hide(seqs, vec![Token::of(player).0], tie_keys.len(), tie_keys)
+            }
+            Step::MoveIn(MoveIn { alias, seqs, ranks, kept_keys }) => {
                 let count = decode_seqs(&seqs)?.len();
                 let first_seq = self.state.last_seq + 1 - count;
                 self.mark_moved(Form::Copy, &(first_seq..=self.state.last_seq).collect())?;
-                self.store_tie_keys(
-                    first_seq,
-                    ranks.into_iter().map(|rank| ties::of_copy(first_seq + u64::from(rank))),
-                )?;
+                self.store_tie_keys(first_seq, ties::of_copies(first_seq, &ranks, &kept_keys))?;
                 // The shard of the alias has counted these events.
                 self.state.events -= count;
                 let link = Link { first_seq, token: Token::of(&alias).0, seqs };

@@ -1,13 +1,14 @@
-//! Builds the writes of the transactions that create an alias, move its events and remove it.
+//! Builds the writes of the transactions that create an alias, move and correct its events, and remove it.
 
 use std::collections::BTreeSet;
 
 use galoo_proto::{
-    Seq,
+    ClusterVersion, Seq,
     command::{
         AliasChange,
-        alias_change::{MoveIn, MoveOut, Step},
+        alias_change::{Correct, MoveIn, MoveOut, Step},
     },
+    limits::TRANSACTION_PLAYERS_MAX,
     record::Identity,
     validate::event_bytes,
     value::{Event, PlayerWrite},
@@ -20,6 +21,9 @@ use crate::{Result, deletion::encode_seqs, scan::EventFilter, view::View};
 const SLOT_MS_MIN: i64 = 3_600_000;
 /// The maximum number of time slots in a move. Beyond it, they become wider.
 const SLOTS_MAX: usize = 32;
+
+/// The maximum number of aliases whose events one transaction corrects. Each takes two players.
+pub const CORRECTED_ALIASES_MAX: usize = TRANSACTION_PLAYERS_MAX / 2;
 
 /// One player's part of a transaction.
 pub type AliasWrite = (PlayerWrite, AliasChange);
@@ -66,6 +70,11 @@ pub fn detach(alias: &str, identity: &Identity) -> [AliasWrite; 2] {
     ]
 }
 
+/// Returns the write that deletes one form of moved events, which `id` has, and stores their replacements.
+pub(crate) fn correct(id: &str, replacements: Vec<Event>, correct: Correct) -> AliasWrite {
+    write(id, replacements, Step::Correct(correct))
+}
+
 /// Returns the rank of each of `keys`, or nothing if they are in order.
 fn ranks_of(keys: &[i64]) -> Vec<u32> {
     if keys.is_sorted() {
@@ -88,10 +97,11 @@ fn time_slots(events: &[Event]) -> (i64, Vec<i64>) {
     }
 }
 
-/// Returns the writes that move the next events of `alias`, from a view of its shard, and charges `budget` for them.
+/// Returns the writes that move the next events of `alias`, and charges `budget` for them. `view` is its shard, and
+/// `target` that of its player.
 ///
 /// There are none if nothing is pending, and only the write of the alias if it turns out to have no events.
-pub fn next_move(view: &View, alias: &str, budget: &mut MoveBudget) -> Result<Vec<AliasWrite>> {
+pub fn next_move(view: &View, target: &View, alias: &str, budget: &mut MoveBudget) -> Result<Vec<AliasWrite>> {
     let identity = view.identity(alias)?;
     if identity.stored_seq <= identity.moved_seq || budget.is_spent() {
         return Ok(Vec::new());
@@ -114,7 +124,15 @@ pub fn next_move(view: &View, alias: &str, budget: &mut MoveBudget) -> Result<Ve
         copies.push(copy);
     }
 
-    let ranks = ranks_of(&view.tie_keys_of(&seqs)?);
+    // The replacement of a moved event takes the place of its copy. The previous release would ignore that.
+    let keys = view.tie_keys_of(&seqs)?;
+    let ranks = ranks_of(&keys);
+    let mut kept_keys = Vec::new();
+    let has_replacements = keys.iter().zip(&seqs).any(|(key, seq)| *key != seq.0.cast_signed());
+    if has_replacements && view.state().version >= ClusterVersion::V5.shard_format() {
+        let earlier = view.keys_of_copies(alias, target, &identity.alias_of)?;
+        kept_keys.extend(keys.iter().map(|key| earlier.get(key).copied().unwrap_or(0)));
+    }
     let seqs = encode_seqs(seqs);
     let (slot_ms, slots) = time_slots(&copies);
     let out = MoveOut {
@@ -129,7 +147,8 @@ pub fn next_move(view: &View, alias: &str, budget: &mut MoveBudget) -> Result<Ve
     };
     let mut writes = vec![write(alias, Vec::new(), Step::MoveOut(out))];
     if !copies.is_empty() {
-        writes.push(write(&identity.alias_of, copies, Step::MoveIn(MoveIn { alias: alias.to_owned(), seqs, ranks })));
+        let step = Step::MoveIn(MoveIn { alias: alias.to_owned(), seqs, ranks, kept_keys });
+        writes.push(write(&identity.alias_of, copies, step));
     }
     Ok(writes)
 }

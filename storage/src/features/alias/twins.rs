@@ -1,16 +1,13 @@
-//! Finds the other form of a moved event, so that a deletion removes both the original and the copy.
+//! Finds the other form of a moved event, so that a correction reaches both the original and the copy.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    ops::RangeInclusive,
-};
+use std::{collections::HashMap, ops::RangeInclusive};
 
-use galoo_proto::{Seq, Token, TokenRange, record::Link};
+use galoo_proto::{Seq, Token, record::Link};
 use prost::Message;
 use roaring::RoaringTreemap;
 
 use super::{
-    Attribution,
+    identities_with,
     moved::{BLOCK_BITS, Form},
 };
 use crate::{
@@ -32,19 +29,14 @@ impl Copies {
     pub(crate) fn seqs(&self) -> RangeInclusive<u64> {
         self.first_seq..=self.first_seq + self.originals.len() - 1
     }
+
+    fn original_of(&self, copy: Seq) -> Option<Position> {
+        Some((self.alias, Seq(self.originals.select(copy.0.checked_sub(self.first_seq)?)?)))
+    }
 }
 
-/// An event's sequence number, and the token that identifies its shard.
+/// The token of an event's player, and its sequence number.
 pub type Position = (Token, Seq);
-
-/// The moved originals among the events of a deletion.
-#[derive(Debug, Default)]
-pub struct Originals {
-    /// Their number, including those that are hidden or belong to another shard. It is the `moved` of the command.
-    pub count: u64,
-    /// The visible ones, by the player who has their copies.
-    pub by_player: BTreeMap<String, Vec<Position>>,
-}
 
 impl View {
     /// Returns the moves that a player has received, in sequence order.
@@ -63,60 +55,55 @@ impl View {
         Ok(links)
     }
 
-    /// Returns how many of `seqs` have a form, and those of them that the shard shows, by player.
-    fn moved_among(&self, form: Form, seqs: &[Seq]) -> Result<(u64, HashMap<String, Vec<Seq>>)> {
-        let Some((first, last)) = seqs.iter().min().zip(seqs.iter().max()) else { return Ok(Default::default()) };
-        let Some(moved) = self.moved_set(form, first.0..=last.0)? else { return Ok(Default::default()) };
-        let is_moved = |seq: &&Seq| moved.contains(**seq) && seq.0 >> BLOCK_BITS >= self.state().expired_move_blocks;
-        let wanted: RoaringTreemap = seqs.iter().filter(is_moved).map(|seq| seq.0).collect();
-        let mut by_player: HashMap<String, Vec<Seq>> = HashMap::new();
-        self.attributed(Attribution::Stored).visit_events(&wanted, TokenRange::FULL, &mut |seq, player| {
-            by_player.entry(player.to_owned()).or_default().push(seq);
-        })?;
-        Ok((wanted.len(), by_player))
+    /// Returns for each of `seqs` whether it has a form. Replicas delete expired blocks at different times, so the
+    /// events of those have none.
+    pub(crate) fn have_form(&self, form: Form, seqs: &[Seq]) -> Result<Vec<bool>> {
+        let Some((first, last)) = seqs.iter().min().zip(seqs.iter().max()) else { return Ok(Vec::new()) };
+        let moved = self.moved_set(form, first.0..=last.0)?;
+        let has_form = |seq: &Seq| {
+            seq.0 >> BLOCK_BITS >= self.state().expired_move_blocks
+                && moved.as_ref().is_some_and(|set| set.contains(*seq))
+        };
+        Ok(seqs.iter().map(has_form).collect())
     }
 
-    /// Returns the originals of the copies among `seqs`.
-    pub fn originals_of(&self, seqs: &[Seq]) -> Result<Vec<Position>> {
-        let mut originals = Vec::new();
-        for (player, copies) in self.moved_among(Form::Copy, seqs)?.1 {
-            let links = self.links(&player)?;
-            for seq in copies {
-                let link = links.get(links.partition_point(|link| *link.seqs().end() < seq.0));
-                let original = link.and_then(|link| {
-                    Some((link.alias, Seq(link.originals.select(seq.0.checked_sub(link.first_seq)?)?)))
-                });
-                originals.push(original.ok_or_else(|| Error::row("link", format!("missing for the copy {seq}")))?);
+    /// Returns the original of each event that is a copy, whether or not it has been deleted. An erased player has none.
+    pub(crate) fn originals_of(&self, events: &[Position]) -> Result<Vec<Option<Position>>> {
+        let are_copies = self.have_form(Form::Copy, &events.iter().map(|(_, seq)| *seq).collect::<Vec<_>>())?;
+        let mut links_by_token: HashMap<Token, Vec<Copies>> = HashMap::new();
+        let mut originals = vec![None; events.len()];
+        for (index, (token, seq)) in events.iter().enumerate().filter(|(index, _)| are_copies[*index]) {
+            if !links_by_token.contains_key(token) {
+                let mut links = Vec::new();
+                for player in identities_with(self.reader(), self.keyspace(), *token)? {
+                    links.extend(self.links(&player)?);
+                }
+                links.sort_unstable_by_key(|link| link.first_seq);
+                links_by_token.insert(*token, links);
+            }
+            let links = &links_by_token[token];
+            let link = links.get(links.partition_point(|link| *link.seqs().end() < seq.0));
+            originals[index] = link.and_then(|link| link.original_of(*seq));
+        }
+        Ok(originals)
+    }
+
+    /// Returns each original that has moved from the alias with a token to `player`, with its copy, oldest first.
+    pub(crate) fn copies(&self, player: &str, alias: Token) -> Result<Vec<(Seq, Seq)>> {
+        let links = self.links(player)?;
+        let pairs =
+            links.iter().filter(|link| link.alias == alias).flat_map(|link| link.originals.iter().zip(link.seqs()));
+        Ok(pairs.map(|(original, copy)| (Seq(original), Seq(copy))).collect())
+    }
+
+    /// Returns the id with `token` whose events have moved, and its player, which is empty if the alias was removed.
+    pub fn alias_at(&self, token: Token) -> Result<Option<(String, String)>> {
+        for id in identities_with(self.reader(), self.keyspace(), token)? {
+            let identity = self.identity(&id)?;
+            if identity.moved_seq > 0 {
+                return Ok(Some((id, identity.alias_of)));
             }
         }
-        Ok(originals)
-    }
-
-    /// Returns the moved originals among `seqs`.
-    pub fn originals_among(&self, seqs: &[Seq]) -> Result<Originals> {
-        let (count, by_alias) = self.moved_among(Form::Original, seqs)?;
-        let mut originals = Originals { count, ..Originals::default() };
-        for (alias, seqs) in by_alias {
-            let token = Token::of(&alias);
-            let of_player = originals.by_player.entry(self.identity(&alias)?.alias_of).or_default();
-            of_player.extend(seqs.into_iter().map(|seq| (token, seq)));
-        }
-        Ok(originals)
-    }
-
-    /// Returns the copies that `player` has of `originals`. An erased player has none.
-    pub fn copies_of(&self, player: &str, originals: &[Position]) -> Result<Vec<Position>> {
-        let mut wanted: HashMap<u64, RoaringTreemap> = HashMap::new();
-        for (alias, seq) in originals {
-            wanted.entry(alias.0).or_default().insert(seq.0);
-        }
-        let token = Token::of(player);
-        let mut copies = Vec::new();
-        for link in self.links(player)? {
-            let Some(wanted) = wanted.get(&link.alias.0) else { continue };
-            let pairs = link.seqs().zip(&link.originals).filter(|(_, original)| wanted.contains(*original));
-            copies.extend(pairs.map(|(copy, _)| (token, Seq(copy))));
-        }
-        Ok(copies)
+        Ok(None)
     }
 }

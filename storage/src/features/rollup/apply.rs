@@ -2,8 +2,7 @@
 //! same ones.
 //!
 //! Apply does not compute cells. Each replica materializes them independently ([`crate::rollup`]), and query results do
-//! not depend on its progress. The exception is forgotten players, who are counted until the replica has applied the
-//! pending erasure.
+//! not depend on its progress.
 
 use galoo_proto::{
     RollupId,
@@ -99,9 +98,7 @@ impl ApplyBatch {
         if changed {
             self.unset(Family::Meta, key);
             self.delete(Family::Rollups, key::rollup_watermark(keyspace, id));
-            self.delete_range(Family::Rollups, key::rollup_cells(keyspace, id));
-            self.delete_range(Family::Rollups, key::rollup_packed(keyspace, id));
-            self.delete_range(Family::Rollups, key::rollup_summaries(keyspace, id));
+            key::rollup_contents(keyspace, id).into_iter().for_each(|rows| self.delete_range(Family::Rollups, rows));
         }
         Ok(rollup_changed(changed))
     }

@@ -494,6 +494,11 @@ impl Definition {
         key::rollup_packed_tier(keyspace, self.id, tier as u8)
     }
 
+    /// Returns the key range of a tier's debits.
+    pub(super) fn debits(&self, keyspace: Keyspace, tier: usize) -> Range<Vec<u8>> {
+        key::rollup_debit_tier(keyspace, self.id, tier as u8)
+    }
+
     /// Returns the key range of a tier's cells for the players with `token`. The rollup must be grouped by player.
     pub(crate) fn cells_of(&self, keyspace: Keyspace, tier: usize, token: Token) -> Range<Vec<u8>> {
         key::rollup_cells_of(keyspace, self.id, tier as u8, token)

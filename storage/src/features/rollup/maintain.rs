@@ -2,10 +2,12 @@
 
 pub mod aliases;
 pub mod corrections;
+pub(super) mod debits;
 pub mod expiry;
 pub(super) mod fold;
 pub mod materialize;
 pub mod pending_erasure;
 pub mod rebuild;
+mod recompute;
 pub(super) mod scope;
 pub mod watermark;

@@ -41,7 +41,7 @@ use super::{
         partial::Partial,
     },
     definition::Part,
-    maintain::scope::ScopedView,
+    maintain::{debits::Debits, scope::ScopedView},
 };
 use crate::{
     Error, Result,
@@ -469,17 +469,23 @@ impl CachedCells {
     }
 }
 
-/// A k-way merge of each shard's stored cells and of the events after its watermark.
+/// A k-way merge of each shard's stored cells and of the events after its watermark, less the debits.
 pub(super) struct StreamedCells {
     slice: Slice,
     inputs: Vec<Input>,
     /// The next cell key of each input.
     heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
+    debits: Debits,
 }
 
 impl StreamedCells {
+    /// Creates a merge without inputs.
+    fn new(shards: &[ScopedView], slice: Slice) -> Result<Self> {
+        Ok(Self { debits: Debits::read(shards, &slice)?, slice, inputs: Vec::new(), heads: BinaryHeap::new() })
+    }
+
     fn open(shards: &[ScopedView], slice: &Slice, more: Partial, cache: &RollupCache) -> Result<Self> {
-        let mut streamed = Self { slice: slice.clone(), inputs: Vec::new(), heads: BinaryHeap::new() };
+        let mut streamed = Self::new(shards, slice.clone())?;
         streamed.add(InputCells::Folded(more.into_sorted().into_iter()))?;
         for shard in shards {
             streamed.add(InputCells::Stored(CellPages::new(&shard.view, slice)))?;
@@ -516,6 +522,15 @@ impl StreamedCells {
     }
 
     fn next(&mut self) -> Result<Option<(Vec<u8>, Cell)>> {
+        while let Some((cell_key, mut cell)) = self.next_merged()? {
+            if self.debits.apply(&cell_key, &mut cell) {
+                return Ok(Some((cell_key, cell)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_merged(&mut self) -> Result<Option<(Vec<u8>, Cell)>> {
         let Some(Reverse((cell_key, input))) = self.heads.pop() else { return Ok(None) };
         let mut merged = self.advance(input)?;
         while let Some(Reverse((next, _))) = self.heads.peek() {

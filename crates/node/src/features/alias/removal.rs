@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_proto::{
-    GameId, Seq, Token,
+    GameId, Seq,
     admin::RemoveAliasResponse,
     limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     validate::{self, event_bytes},
@@ -38,7 +38,7 @@ fn next_returns(view: &View, alias: &str, events_max: usize) -> galoo_storage::R
         }
         let event = stored.event.unwrap_or_default();
         bytes += event_bytes(&event);
-        changes.push(EventChange::of_player(Token::of(alias), Seq(stored.seq), Some(Box::new(event))));
+        changes.push(EventChange::new(alias, Seq(stored.seq), Some(Box::new(event))));
     }
     Ok(changes)
 }
@@ -47,7 +47,7 @@ impl Writes {
     /// Removes an alias, and returns the events that it has sent to it. Does nothing if the id is not an alias.
     ///
     /// # Errors
-    /// The removal may be incomplete, and some of the events hidden until it is repeated.
+    /// The removal may be incomplete, and some of the events still the player's until it is repeated.
     pub async fn remove_alias(self: &Arc<Self>, game: &str, alias: &str) -> Result<RemoveAliasResponse, NodeError> {
         validate::player_id(alias)?;
         let id = GameId(self.dispatcher.game(game).await?.record.id);
@@ -70,13 +70,23 @@ impl Writes {
                 let name = alias.to_owned();
                 let changes = blocking(move || next_returns(&view, &name, BATCH_EVENTS_MAX)).await??;
                 if !changes.is_empty() {
-                    response.events += changes.len() as u64;
-                    self.replace_originals(game, id, changes).await?;
+                    // An event that a concurrent update has replaced has returned too.
+                    let corrected = self.correct_events(game, id, changes).await;
+                    corrected
+                        .failure
+                        .filter(|failure| !matches!(failure, NodeError::EventsReplaced(_)))
+                        .map_or(Ok(()), Err)?;
+                    response.events += corrected.changed as u64;
                     deadline = Instant::now() + DEADLINE;
                     continue;
                 }
                 plan::detach(alias, &identity).into()
             } else {
+                // An alias must not be left half removed.
+                let name = alias.to_owned();
+                if !blocking(move || next_returns(&view, &name, 1)).await??.is_empty() {
+                    self.require_corrections_of_moves()?;
+                }
                 if identity.is_partly_moved {
                     self.move_events(game, &mut vec![Backlog::new(alias.to_owned())]).await?;
                 }

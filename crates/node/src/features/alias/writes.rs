@@ -18,6 +18,7 @@ use galoo_proto::{
 };
 use galoo_storage::{
     alias::plan::{self, AliasWrite, MoveBudget},
+    deletion::plan::view_of,
     properties,
     rollup::summary::is_pseudo_player,
     view::View,
@@ -36,7 +37,7 @@ use crate::{
 const PAIRS_MAX: usize = 32;
 /// How long a request may create aliases, and then move their events. The sum is below the client's timeout.
 const CREATE_TIME_MAX: Duration = Duration::from_secs(15);
-const MOVE_TIME_MAX: Duration = Duration::from_secs(10);
+pub(crate) const MOVE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// An alias whose events should move.
 pub(crate) struct Backlog {
@@ -103,11 +104,6 @@ fn is_caused_by_content(failure: &NodeError) -> bool {
         failure.kind(),
         ErrorKind::InvalidArgument | ErrorKind::FailedPrecondition | ErrorKind::OutOfRange | ErrorKind::DataLoss
     )
-}
-
-fn view_of<'v>(views: &'v [View], player: &str) -> &'v View {
-    let token = Token::of(player);
-    views.iter().find(|view| view.range().contains(token)).expect("the views were opened for this player")
 }
 
 impl Writes {
@@ -258,7 +254,8 @@ impl Writes {
         let player_of = |(alias, own): (&String, &Identity)| {
             if own.alias_of.is_empty() { alias.clone() } else { own.alias_of.clone() }
         };
-        let targets = self.identities(game, aliases.iter().zip(&own).map(player_of).collect()).await?;
+        let (target_views, targets) =
+            self.read_identities(game, aliases.iter().zip(&own).map(player_of).collect()).await?;
 
         // A player who does not list the alias has been erased, and the erasure of the alias follows.
         let mut rows = own.iter().zip(&targets);
@@ -269,7 +266,7 @@ impl Writes {
             let through_seq = *next.through_seq.get_or_insert(own.stored_seq);
             let is_due = own.moved_seq < through_seq && !own.is_leaving && target.aliases.contains(&next.alias);
             if is_due && used.insert(own.alias_of.clone()) {
-                due.push(next.alias.clone());
+                due.push((next.alias.clone(), Token::of(&own.alias_of)));
             }
             is_due
         });
@@ -277,8 +274,9 @@ impl Writes {
         let read = move || -> galoo_storage::Result<Vec<AliasWrite>> {
             let mut budget = MoveBudget { events: events_max, bytes: BATCH_BYTES_MAX / 2 };
             let mut writes = Vec::new();
-            for alias in &due {
-                writes.extend(plan::next_move(view_of(&views, alias), alias, &mut budget)?);
+            for (alias, player) in &due {
+                let view = view_of(&views, Token::of(alias));
+                writes.extend(plan::next_move(view, view_of(&target_views, *player), alias, &mut budget)?);
             }
             Ok(writes)
         };
@@ -297,7 +295,7 @@ impl Writes {
     }
 
     /// Commits the writes of distinct players, or returns the rejection.
-    pub(super) async fn transact_aliases(
+    pub(crate) async fn transact_aliases(
         self: &Arc<Self>,
         game: &str,
         writes: Vec<AliasWrite>,
@@ -328,7 +326,7 @@ impl Writes {
         let tokens: Vec<Token> = players.iter().map(|player| Token::of(player)).collect();
         let views = self.reads.resolved_views(game, &tokens).await?;
         let read = move || -> galoo_storage::Result<_> {
-            let rows = players.iter().map(|player| view_of(&views, player).identity(player));
+            let rows = players.iter().map(|player| view_of(&views, Token::of(player)).identity(player));
             let rows = rows.collect::<galoo_storage::Result<Vec<_>>>()?;
             Ok((views, rows))
         };

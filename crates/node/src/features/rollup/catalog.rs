@@ -8,7 +8,7 @@ use std::{
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    GameId, RollupId,
+    ClusterVersion, GameId, RollupId,
     admin::{ListRollupsResponse, RollupStatus, VerifyRollupRequest, VerifyRollupResponse},
     command::{self, command::Body},
     meta::{CreateRollup, DropRollup, EndRollup, GameRecord, meta_command, meta_outcome, rejection::Reason},
@@ -86,7 +86,9 @@ impl Catalog {
     pub async fn create_rollup(self: &Arc<Self>, game: &str, rollup: Rollup) -> Result<(), NodeError> {
         let rollup = self.with_entity_filter(game, rollup);
         let name = rollup.name.clone();
-        let rollup = Rollup { converts_values: true, ..rollup };
+        let uses_debits = self.local.cluster_version() >= ClusterVersion::V5
+            && Definition::parse(&rollup).is_ok_and(|definition| definition.is_corrected_by_debits());
+        let rollup = Rollup { converts_values: true, uses_debits, ..rollup };
         let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
         let commands = |created: &Rollup| vec![Body::DefineRollup(created.clone())];
         self.commit_and_propagate(game, &name, meta_command::Body::CreateRollup(create), commands).await.map(drop)

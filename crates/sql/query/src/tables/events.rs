@@ -59,7 +59,7 @@ use galoo_storage::alias::Attribution;
 const NARROW_COLUMNS_MAX: usize = 4;
 
 /// The column of the [tie keys](galoo_storage::ties). A scan requests it as sequence numbers under this name.
-const TIE_KEY: &str = "~tie";
+pub(crate) const TIE_KEY: &str = "~tie";
 
 /// A game's events in one read snapshot.
 #[derive(Clone)]

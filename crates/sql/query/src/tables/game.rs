@@ -30,6 +30,7 @@ use galoo_storage::{
     view::{Ids, View},
 };
 
+use super::events::TIE_KEY;
 use crate::{
     EventsTable, ReadSnapshot, RollupTable, StateTable,
     assumed_types::{self, AssumedTypes, Purpose},
@@ -88,6 +89,8 @@ pub(crate) struct GameTables {
     pub(crate) depth: usize,
     /// The property types of the definition that is being planned.
     pub(crate) assumed: AssumedTypes,
+    /// Whether the column `seq` of `events` has the tie keys, so that an updated event keeps its place.
+    pub(crate) orders_ties: bool,
 }
 
 impl GameTables {
@@ -118,12 +121,23 @@ impl GameTables {
         let mut events = EventsTable::new(shards, rollups, cache, &self.layouts, self.partitions)?;
         events.as_of_ms = self.snapshot.as_of.map(|as_of| as_of.millis());
         let events = events.with_types(self.assumed.get().unwrap_or_default());
-        let events = Arc::new(if has_tie_keys { events.with_tie_keys() } else { events });
-        let Some(as_of) = self.snapshot.as_of else { return Ok(events) };
-        let as_of = ScalarValue::TimestampMillisecond(Some(as_of.millis().cast_signed()), None);
-        let stored = ident("ingest_time").lt_eq(lit(as_of));
-        let plan = LogicalPlanBuilder::scan(EVENTS, provider_as_source(events), None)?.filter(stored)?.build()?;
-        Ok(Arc::new(ViewTable::new(plan, None)))
+        let events = Arc::new(if has_tie_keys || self.orders_ties { events.with_tie_keys() } else { events });
+        if self.snapshot.as_of.is_none() && !self.orders_ties {
+            return Ok(events);
+        }
+
+        let schema = events.schema();
+        let mut plan = LogicalPlanBuilder::scan(EVENTS, provider_as_source(events), None)?;
+        if let Some(as_of) = self.snapshot.as_of {
+            let as_of = ScalarValue::TimestampMillisecond(Some(as_of.millis().cast_signed()), None);
+            plan = plan.filter(ident("ingest_time").lt_eq(lit(as_of)))?;
+        }
+        if self.orders_ties {
+            let others =
+                schema.fields().iter().map(|field| field.name()).filter(|name| *name != "seq" && *name != TIE_KEY);
+            plan = plan.project(others.map(ident).chain([ident(TIE_KEY).alias("seq")]))?;
+        }
+        Ok(Arc::new(ViewTable::new(plan.build()?, None)))
     }
 
     /// Plans a view over the same snapshot.
@@ -134,7 +148,8 @@ impl GameTables {
         // The outermost definition chooses the types of the views in it, so that the searches do not multiply.
         let has_types = self.assumed.get().is_some();
         let assumed = if has_types { self.assumed.clone() } else { AssumedTypes::default() };
-        let mut tables = Self { depth: self.depth + 1, assumed, ..self.clone() };
+        let orders_ties = view.is_metric && view.name == "sessions";
+        let mut tables = Self { depth: self.depth + 1, assumed, orders_ties, ..self.clone() };
         if view.is_metric {
             // The days of the game metrics are UTC days in every session.
             tables.snapshot.time_zone.clear();

@@ -286,12 +286,15 @@ impl NodeSql {
     /// Implements [`WriteBackend::correct`].
     async fn correct_events(&self, game: &str, id: GameId, changes: Vec<EventChange>) -> Result<usize, SqlError> {
         let total = changes.len();
-        let Corrected { done, skipped, failure } = self.node.writes().correct_events(game, id, changes).await;
+        let Corrected { changed, failure } = self.node.writes().correct_events(game, id, changes).await;
         match failure {
-            None => Ok(skipped),
-            Some(error) if done == 0 && !error.is_retryable() => Err(sql_error(&error)),
+            None => Ok(total - changed),
+            Some(error @ NodeError::EventsReplaced(_)) if changed == 0 => {
+                Err(SqlError::new(CONFLICT, error.to_string()).with_hint("nothing was changed; repeat the statement"))
+            }
+            Some(error) if changed == 0 && !error.is_retryable() => Err(sql_error(&error)),
             Some(error) => {
-                let message = format!("{error}; {done} of {total} events were changed, and others may be");
+                let message = format!("{error}; {changed} of {total} events were changed, and others may be");
                 Err(SqlError::new(sqlstate::STATEMENT_COMPLETION_UNKNOWN, message))
             }
         }

@@ -11,7 +11,7 @@ use datafusion::arrow::{
 use futures::TryStreamExt;
 use galoo_node::EventChange;
 use galoo_pgtypes::{Type, sqlstate};
-use galoo_proto::{GameId, Seq, Token, access::is_reserved, validate::event_bytes};
+use galoo_proto::{GameId, Seq, access::is_reserved, validate::event_bytes};
 
 use super::{
     Writer,
@@ -68,8 +68,8 @@ impl Correction {
                 bytes += event_bytes(&event) + EVENT_BYTES;
                 replacement = Some(Box::new(event));
             }
-            let token = Token::of(players.as_string_view().value(row));
-            self.changes.push(EventChange::of_player(token, Seq(seq.cast_unsigned()), replacement));
+            let player = players.as_string_view().value(row);
+            self.changes.push(EventChange::new(player, Seq(seq.cast_unsigned()), replacement));
         }
 
         if self.charge.bytes() + bytes > EVENTS_BYTES_MAX {
@@ -235,7 +235,7 @@ impl Writer<'_> {
             state.stored_events += count - skipped;
             if skipped > 0 {
                 let message =
-                    format!("{skipped} of {count} events were not updated: they were deleted or updated first");
+                    format!("{skipped} of {count} events were skipped: they were deleted first, or have expired");
                 state.warnings.push(SqlError::new(sqlstate::WARNING, message));
             }
         });

@@ -145,15 +145,25 @@ impl Cell {
         self.parts.iter_mut().zip(&other.parts).for_each(|(mine, more)| mine.merge(more));
     }
 
-    /// Subtracts a cell that covers a subset of the events. Returns false if it is not a subset. `self` may then be
-    /// partly modified.
-    pub(in crate::features::rollup) fn subtract(&mut self, other: &Self) -> bool {
-        let Some(events) = self.events.checked_sub(other.events) else { return false };
-        self.events = events;
-        self.parts.iter_mut().zip(&other.parts).all(|(mine, out)| mine.subtract(out))
+    /// Returns the cell with empty accumulators in place of the `parts` that cannot be subtracted.
+    pub(in crate::features::rollup) fn subtractable(mut self, parts: &[Part]) -> Self {
+        for (accumulator, part) in self.parts.iter_mut().zip(parts).filter(|(_, part)| !part.subtracts()) {
+            *accumulator = Accumulator::new(part);
+        }
+        self
     }
 
-    /// Like [`Self::subtract`], but leaves the parts that do not support it unchanged, and stops at 0 events.
+    /// Returns whether one of the `parts` that cannot be subtracted may have its value from the events of `subset`.
+    pub(in crate::features::rollup) fn may_stem_from(&self, subset: &Self, parts: &[Part]) -> bool {
+        parts.iter().zip(self.parts.iter().zip(&subset.parts)).any(|(part, (all, some))| {
+            !part.subtracts()
+                && *some != Accumulator::new(part)
+                && (all == some || matches!(all, Accumulator::Players(_)))
+        })
+    }
+
+    /// Subtracts a cell that covers a subset of the events. Leaves the parts that do not support it unchanged, and stops
+    /// at 0 events.
     pub(in crate::features::rollup) fn subtract_partly(&mut self, other: &Self) {
         self.events = self.events.saturating_sub(other.events);
         self.parts.iter_mut().zip(&other.parts).for_each(|(mine, out)| _ = mine.subtract(out));

@@ -3,8 +3,8 @@
 //!
 //! A cell may be in its own row, in a packed row, or in both, in which case its value is their merge. Late events are
 //! therefore written without reading the packed row, and are packed once enough have accumulated ([`prepare`]). Only
-//! cells that change solely by addition are packed. That excludes rollups that group by player, limit their groups or
-//! remove forgotten players. The rare change after an alias or a deletion first takes the cell out of its row.
+//! cells that change mostly by addition are packed. That excludes rollups that group by player or limit their groups.
+//! The change after an alias, a deletion or an erasure first takes the cell out of its row.
 //!
 //! A packed row is keyed by its last cell, and the rows of a tier do not overlap. Packing does not change a rollup's
 //! content. It only increments a counter in the watermark.
@@ -19,7 +19,7 @@
 
 use std::{collections::VecDeque, ops::Range};
 
-use galoo_proto::{record::RollupMark, rollup::Erasure};
+use galoo_proto::{ClusterVersion, record::RollupMark, rollup::Erasure};
 
 use super::{
     accumulator::Accumulator,
@@ -64,16 +64,18 @@ impl Packing {
     }
 }
 
-/// Returns whether a rollup's cells change only by addition, and can therefore be packed.
+/// Returns whether a rollup's cells change mostly by addition, and can therefore be packed.
 fn is_packed(definition: &Definition) -> bool {
-    !definition.groups_by_player() && definition.groups_max.is_none() && definition.erasure == Erasure::Keep
+    !definition.groups_by_player() && definition.groups_max.is_none()
 }
 
 /// Prepares the next packing step of a rollup. Returns `None` if too few cells are eligible.
 ///
 /// Writes nothing. See [`crate::rollup::maintain::materialize::commit`].
 pub fn prepare(view: &View, definition: &Definition, packing: &Packing) -> Result<Option<Materialization>> {
-    if !is_packed(definition) {
+    // The previous release reads packed rows only for the policy `keep`.
+    let is_readable = definition.erasure == Erasure::Keep || view.state().version >= ClusterVersion::V5.shard_format();
+    if !is_packed(definition) || !is_readable {
         return Ok(None);
     }
     let shard = ScopedView::stored(view, definition)?;
@@ -187,24 +189,14 @@ pub(in crate::features::rollup) fn remove(
     let mut changes = Rows::new();
     for tier in 0..definition.tiers.len() {
         let is_taken = |cell_key: &[u8]| bucket_of(cell_key).is_some_and(|bucket| buckets_ms.contains(&bucket));
-        changes.extend(take_where(view, definition, tier, &buckets_ms, &is_taken)?.1);
+        changes.extend(take(view, definition, tier, &buckets_ms, &is_taken)?.1);
     }
     Ok(changes)
 }
 
-/// Returns the packed cells of a tier that have the keys of `wanted`, and the changes that remove them from their rows.
+/// Returns the packed cells of a tier in `buckets_ms` that `is_taken` accepts, and the changes that remove them from
+/// their rows.
 pub(in crate::features::rollup) fn take(
-    view: &View,
-    definition: &Definition,
-    tier: usize,
-    wanted: &group_limit::Cells,
-) -> Result<(group_limit::Cells, Rows)> {
-    let starts_ms = || wanted.keys().filter_map(|cell_key| bucket_of(cell_key));
-    let Some((first_ms, last_ms)) = starts_ms().min().zip(starts_ms().max()) else { return Ok(Default::default()) };
-    take_where(view, definition, tier, &(first_ms..last_ms + 1), &|cell_key| wanted.contains_key(cell_key))
-}
-
-fn take_where(
     view: &View,
     definition: &Definition,
     tier: usize,
@@ -213,7 +205,7 @@ fn take_where(
 ) -> Result<(group_limit::Cells, Rows)> {
     let mut taken = group_limit::Cells::default();
     let mut changes = Rows::new();
-    if !is_packed(definition) {
+    if !is_packed(definition) || buckets_ms.is_empty() {
         return Ok((taken, changes));
     }
     let packed = definition.packed(view.keyspace(), tier);

@@ -30,7 +30,7 @@ use galoo_proto::{
 
 use super::{
     materialize::{Materialization, StepLimits},
-    pending_erasure::{fold, half, piece_end, recomputed_cells},
+    recompute::{fold, half, piece_end, recomputed_cells},
     scope::ScopedView,
     watermark,
 };
@@ -60,7 +60,8 @@ use crate::{
 const CHECKED_ALIASES_MAX: usize = 256;
 
 impl Definition {
-    fn reads_player(&self) -> bool {
+    /// Returns whether the player id affects the cells of a rollup that does not group by it.
+    pub fn reads_player(&self) -> bool {
         let is_player_part =
             |part: &Part| matches!(part, Part::PlayersWith(_)) || part.operand() == Some(&Operand::PlayerId);
         self.parts.iter().any(is_player_part) || self.may_filter_players() || self.expressions_read(&Column::PlayerId)

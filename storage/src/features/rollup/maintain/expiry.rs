@@ -56,19 +56,19 @@ pub(crate) fn retained_from(now: Hlc, retention_ms: u64, tier: &Tier) -> Option<
     Some(tier.start(from_ms))
 }
 
-/// Returns the key ranges of a tier's cells before `bucket_ms`, and of packed rows that contain only such cells. Cells
-/// keyed by player are not included.
-pub(crate) fn cells_before(keyspace: Keyspace, rollup: RollupId, tier: u32, bucket_ms: i64) -> [Range<Vec<u8>>; 2] {
+/// Returns the key ranges of a tier's cells and debits before `bucket_ms`, and of packed rows that contain only such
+/// cells. Cells keyed by player are not included.
+pub(crate) fn cells_before(keyspace: Keyspace, rollup: RollupId, tier: u32, bucket_ms: i64) -> [Range<Vec<u8>>; 3] {
     // A rollup has at most `ROLLUP_TIERS_MAX` tiers.
-    [key::rollup_tier, key::rollup_packed_tier].map(|cells| {
+    [key::rollup_tier, key::rollup_packed_tier, key::rollup_debit_tier].map(|cells| {
         let start = cells(keyspace, rollup, tier as u8).start;
         let end = bucket_key(&start, bucket_ms);
         start..end
     })
 }
 
-/// Returns the key ranges of a tier's cells from `bucket_ms` on, and of packed rows that contain only such cells. Cells
-/// keyed by player are not included.
+/// Returns the key ranges of a tier's cells and debits from `bucket_ms` on, and of packed rows that contain only such
+/// cells. Cells keyed by player are not included.
 pub(crate) fn cells_from(
     reader: &dyn Reader,
     keyspace: Keyspace,
@@ -78,7 +78,8 @@ pub(crate) fn cells_from(
 ) -> Result<Vec<Range<Vec<u8>>>> {
     let start = key::rollup_tier(keyspace, rollup, tier).start;
     let end = [start.as_slice(), &1_u64.to_be_bytes()].concat();
-    let mut cells = vec![bucket_key(&start, bucket_ms)..end];
+    let debits = key::rollup_debit_tier(keyspace, rollup, tier);
+    let mut cells = vec![bucket_key(&start, bucket_ms)..end, bucket_key(&debits.start, bucket_ms)..debits.end];
     // A packed row is keyed by its last cell, so the first row found may also contain earlier cells.
     let packed = key::rollup_packed_tier(keyspace, rollup, tier);
     let from = bucket_key(&packed.start, bucket_ms);
@@ -92,7 +93,10 @@ pub(crate) fn cells_from(
 /// because every bucket has a sum cell and those sort before cells keyed by player.
 fn oldest(view: &View, definition: &Definition, tier: usize) -> Result<Option<i64>> {
     let mut oldest = None;
-    for range in [definition.cells(view.keyspace(), tier), definition.packed(view.keyspace(), tier)] {
+    let keyspace = view.keyspace();
+    for range in
+        [definition.cells(keyspace, tier), definition.packed(keyspace, tier), definition.debits(keyspace, tier)]
+    {
         let mut rows = view.reader().rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
         let first = rows.next()?.and_then(|(key, _)| bucket_of(&key[key::ROLLUP_CELL_PREFIX_BYTES..]));
         oldest = oldest.into_iter().chain(first).min();

@@ -140,8 +140,8 @@ pub const AWAITED_BYTES_MAX: u64 = 256 << 20;
 /// Limits on the work done in one step.
 #[derive(Clone, Debug)]
 pub struct StepLimits {
-    /// The approximate number of cells recomputed or swept. A step always completes one bucket of the widest tier, or
-    /// one player.
+    /// The approximate number of cells recomputed or swept, or of events removed. A step always completes one bucket of
+    /// the widest tier, one player, one deletion or one millisecond of an erasure.
     pub cells: usize,
     /// The memory in bytes that the folded cells may use, in the narrowest tier. A step always folds at least one
     /// event.
@@ -393,6 +393,11 @@ impl<'a> StoredCells<'a> {
         Self { view, definition, prefix: definition.cells(view.keyspace(), tier).start }
     }
 
+    /// Like [`Self::of`], for the tier's [debits](super::debits).
+    pub(super) fn debits(view: &'a View, definition: &'a Definition, tier: usize) -> Self {
+        Self { view, definition, prefix: definition.debits(view.keyspace(), tier).start }
+    }
+
     pub(in crate::features::rollup) fn key(&self, cell_key: &[u8]) -> Vec<u8> {
         [self.prefix.as_slice(), cell_key].concat()
     }
@@ -419,7 +424,7 @@ impl<'a> StoredCells<'a> {
     }
 
     /// Returns the cell keys of a bucket.
-    pub(super) fn cell_keys(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
+    fn cell_keys(&self, bucket: &[u8]) -> Result<Vec<Vec<u8>>> {
         self.keys_in(&key::prefix_range(self.key(bucket)))
     }
 

@@ -1,247 +1,137 @@
-//! Applies pending erasures: removes forgotten players from a rollup's cells according to its erasure policy.
+//! Removes forgotten players from a rollup's cells, unless its erasure policy is `keep`.
 //!
-//! A rollup with policy `keep` has no pending erasures. With `subtract` or `recompute`, the rollup counts a forgotten
-//! player until the erasure is applied. Erasures are applied in log order, each from the oldest events to the newest.
-//! The watermark records the progress, so the rollup always counts exactly the events that the watermark describes,
-//! both in its cells and among unmaterialized events (P4, rollup = raw).
+//! An erasure is *pending* until the watermark has passed it. A step finds the events of the pending erasures, and
+//! removes them like deleted ones ([`corrections`]). Readers take the same steps in memory, so a result never depends on
+//! how far a replica has come. The events stay stored until every rollup has removed them.
 //!
-//! Each step is one write batch ([`StepLimits`]), and the player's events stay stored until the erasure is applied.
-//! Replicas apply erasures independently. Until all have done so, whether a result includes a forgotten player depends
-//! on the replica that serves it. A shard cannot correct cells that a split has separated from their events. Those are
-//! left to a [`super::rebuild`].
-//!
-//! `subtract` aggregates only the player's events and subtracts them from the cells. A step may end at any event time.
-//! `recompute` rebuilds each bucket of the widest tier in which the player has events, from the events of all other
-//! players, and skips the remaining buckets.
+//! Erasures are applied in log order, each from its oldest event to its newest, so that a step can end within a player.
+//! Events that had expired when the player was forgotten stay counted, because some replicas may have dropped them.
 
-use std::{borrow::Cow, collections::HashMap, ops::Range};
+use std::{collections::HashMap, sync::Arc};
 
-use galoo_proto::{Hlc, record::RollupMark, rollup::Erasure};
+use arrow::{
+    array::AsArray,
+    datatypes::{Int64Type, TimestampMillisecondType},
+};
+use galoo_proto::{
+    Hlc, Token,
+    record::{RollupMark, erasure::Time},
+    rollup::Erasure,
+};
 
 use super::{
-    materialize::{Materialization, StepLimits, StoredCells},
-    scope::ScopedView,
+    corrections::{self, Correction},
+    materialize::{Materialization, StepLimits},
+    scope::{ScopedView, erased_from_ms},
 };
 use crate::{
-    Error, Result,
-    engine::{Direction, Family},
-    key,
-    rollup::{
-        Definition, Tier,
-        aggregate::{
-            cell::{Cell, bucket_key, bucket_of},
-            partial::Partial,
-        },
-    },
+    Result,
+    deletion::Pending,
+    erasure::ALWAYS,
+    rollup::Definition,
     scan::{Column, EventFilter},
     view::View,
 };
 
-/// The maximum number of buckets recomputed in one step.
-const RUN_BUCKETS_MAX: usize = 64;
+/// An event of a forgotten player. The order of the fields is the order of removal.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Erased {
+    /// The index of its erasure among the pending ones.
+    erasure: usize,
+    time_ms: i64,
+    seq: u64,
+}
 
 /// Returns whether any rollup of a shard has a pending erasure.
 pub fn has_pending_erasures(view: &View) -> Result<bool> {
     if view.erasures()?.is_empty() {
         return Ok(false);
     }
-    for rollup in view.rollups()?.iter().filter(|rollup| rollup.erasure() != Erasure::Keep) {
-        let shard = ScopedView::stored(view, &Definition::of_row(rollup)?)?;
-        if view.erasures()?.first_after(shard.counts.erased()).is_some() {
+    for rollup in view.rollups()?.iter() {
+        let definition = Definition::of_row(rollup)?;
+        if is_pending(&ScopedView::stored(view, &definition)?, &definition)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
+/// Returns whether a rollup's stored cells may count a player whom they should not.
+pub(super) fn is_pending(shard: &ScopedView, definition: &Definition) -> Result<bool> {
+    Ok(definition.erasure != Erasure::Keep
+        && shard.view.erased() > shard.counts.erased()
+        && shard.view.erasures()?.first_after(shard.counts.erased()).is_some())
+}
+
 /// Prepares the next step of a rollup's pending erasures. Returns `None` if there are none.
-pub(in crate::features::rollup) fn prepare(
+pub(super) fn prepare(
     shard: &ScopedView,
     definition: &Definition,
     piece: &StepLimits,
 ) -> Result<Option<Materialization>> {
-    if definition.erasure == Erasure::Keep {
+    if !is_pending(shard, definition)? {
         return Ok(None);
     }
-    let view = &shard.view;
-    let watermark = &shard.watermark;
-    let erasures = view.erasures()?;
-    let step_to = |to, changes| Materialization::new(definition, view, watermark.clone(), to, changes);
-    let mut advanced = watermark.clone();
-    let mut applied_hlc = shard.counts.erased();
-    // Erasures that have no events to remove are applied together in one step.
-    let (left, first_ms, time) = loop {
-        let Some((player, time)) = erasures.first_after(applied_hlc) else {
-            return Ok((advanced != *watermark).then(|| step_to(advanced, HashMap::new())));
-        };
-        let from_ms = shard.counts.erased_from(definition, &time);
-        let left = EventFilter {
-            time_ms: from_ms.max(advanced.erased_to_ms.unwrap_or(i64::MIN))..i64::MAX,
-            event_types: definition.event_types.clone(),
-            seqs: shard.counts.from_seq..=watermark.seq.min(time.through_seq),
-            ..EventFilter::player(player)
-        };
-        match first_of(shard, &left)? {
-            Some(_) if advanced != *watermark => return Ok(Some(step_to(advanced, HashMap::new()))),
-            Some(first_ms) => break (left, first_ms, time),
-            None => advanced = RollupMark { erased_hlc: time.hlc, erased_to_ms: None, ..advanced },
-        }
-        applied_hlc = Hlc(time.hlc);
+    let erasures = shard.view.erasures()?;
+    let mut pending = erasures.after(shard.counts.erased());
+    pending.truncate(corrections::PASS_PLAYERS_MAX);
+    let mut events = find_events(shard, definition, &pending)?;
+
+    // The watermark cannot divide a millisecond, so a step takes all events of its last one.
+    let position = |event: &Erased| (event.erasure, event.time_ms);
+    let last = events.get(piece.cells.saturating_sub(1)).map(position);
+    let taken = last.map_or(events.len(), |last| events.partition_point(|event| position(event) <= last));
+    let (applied, erased_to_ms) = match events.get(taken) {
+        Some(next) => (next.erasure, Some(next.time_ms)),
+        None => (pending.len(), None),
     };
-    let unit = match definition.erasure {
-        Erasure::Recompute => definition.widest().clone(),
-        Erasure::Keep | Erasure::Subtract => Tier::fixed(1),
-    };
-    let start_ms = unit.start(first_ms);
-    let mut end_ms = match definition.erasure {
-        Erasure::Recompute => {
-            piece_end(shard, definition, start_ms, piece.cells)?.min(run_end(shard, &left, start_ms, &unit)?)
-        }
-        Erasure::Keep | Erasure::Subtract => i64::MAX,
-    };
-    let mut folded = Partial::default();
-    loop {
-        let half_ms = half(view, &unit, start_ms..end_ms)?;
-        // One bucket of the widest tier, or one millisecond, cannot be divided further, so it has no memory limit.
-        let bytes_max = if half_ms.is_some() { piece.bytes } else { usize::MAX };
-        let fits = match definition.erasure {
-            Erasure::Recompute => {
-                let others = ScopedView::events(view, definition, &shard.counts.with_erased_to(end_ms))?;
-                let seqs = shard.counts.from_seq..=watermark.seq;
-                let filter = EventFilter { time_ms: start_ms..end_ms, seqs, ..EventFilter::default() };
-                fold(&mut folded, &others, definition, &filter, bytes_max)?
-            }
-            _ => {
-                let filter = EventFilter { time_ms: first_ms..end_ms, ..left.clone() };
-                fold(&mut folded, &shard.events, definition, &filter, bytes_max)?
-            }
-        };
-        match half_ms.filter(|_| !fits) {
-            Some(half_ms) => (end_ms, folded) = (half_ms, Partial::default()),
-            None => break,
-        }
+    events.truncate(taken);
+    let erased_hlc = pending[..applied].last().map_or(shard.watermark.erased_hlc, |(_, time)| time.hlc);
+    let to = RollupMark { erased_hlc, erased_to_ms, ..shard.watermark.clone() };
+
+    // Retention has waited since the first of these erasures, so all events from its cutoff on are still stored.
+    let latest = Hlc(pending[applied.min(pending.len() - 1)].1.hlc);
+    let complete_from_ms = pending[0].1.events_from_ms.max(shard.counts.whole_from_ms_at(latest));
+    let remaining = ScopedView::events(&shard.view, definition, &shard.counts.with_erased(&to))?;
+    let tokens = events.iter().map(|event| Token::of(pending[event.erasure].0).0).collect();
+    let removed = Pending::new(latest, events.iter().map(|event| event.seq).collect(), tokens);
+    Correction { shard, definition, removed, remaining, complete_from_ms }.prepare(to).map(Some)
+}
+
+/// Returns the materialized events that the `pending` erasures hide and the rollup may still count, sorted.
+fn find_events(shard: &ScopedView, definition: &Definition, pending: &[(&str, Time)]) -> Result<Vec<Erased>> {
+    let mut by_player: HashMap<&str, Vec<usize>> = HashMap::new();
+    for (index, (player, _)) in pending.iter().enumerate() {
+        by_player.entry(player).or_default().push(index);
     }
-    let mut cells = HashMap::new();
-    match definition.erasure {
-        Erasure::Keep => {}
-        Erasure::Subtract => {
-            for (tier, stored, partial) in tiers(view, definition, &folded) {
-                for (cell_key, out) in partial.cells().filter(|(cell_key, _)| shard.keeps(tier, cell_key)) {
-                    let stored_cell = stored.cell(cell_key)?;
-                    let rest = stored_cell.map(|mut cell| cell.subtract(out).then_some(cell)).unwrap_or_default();
-                    let rest = rest
-                        .ok_or_else(|| Error::row("rollup cell", "the cell does not contain the events to subtract"))?;
-                    cells.insert(stored.key(cell_key), Some(rest).filter(|cell| cell.events > 0));
-                }
+    let filter = Arc::new(EventFilter {
+        players: Some(by_player.keys().map(|player| (*player).to_owned()).collect()),
+        event_types: definition.event_types.clone(),
+        seqs: 0..=shard.watermark.seq,
+        time_ms: ALWAYS,
+        ..EventFilter::default()
+    });
+
+    let columns = Arc::from([Column::PlayerId, Column::EventTime, Column::Seq]);
+    let mut events = Vec::new();
+    for source in shard.view.sources()? {
+        for batch in shard.events.source_batches(source, &columns, &filter)? {
+            let batch = batch?;
+            let players = batch.column(0).as_string_view();
+            let times_ms = batch.column(1).as_primitive::<TimestampMillisecondType>();
+            let seqs = batch.column(2).as_primitive::<Int64Type>();
+            for row in 0..batch.num_rows() {
+                let time_ms = times_ms.value(row);
+                let seq = seqs.value(row).cast_unsigned();
+                let hides = |index: &usize| {
+                    let (_, time) = &pending[*index];
+                    seq <= time.through_seq && time_ms >= erased_from_ms(time)
+                };
+                let erasure = by_player[players.value(row)].iter().copied().find(hides);
+                events.extend(erasure.map(|erasure| Erased { erasure, time_ms, seq }));
             }
         }
-        Erasure::Recompute => cells = recomputed_cells(shard, definition, start_ms..end_ms, &folded)?,
     }
-    let later = EventFilter { time_ms: end_ms..i64::MAX, ..left };
-    let next_ms = if end_ms == i64::MAX { None } else { first_of(shard, &later)? };
-    let to = match next_ms {
-        Some(next_ms) => RollupMark { erased_to_ms: Some(unit.start(next_ms)), ..watermark.clone() },
-        None => RollupMark { erased_hlc: time.hlc, erased_to_ms: None, ..watermark.clone() },
-    };
-    Ok(Some(step_to(to, cells)))
-}
-
-/// Returns the changes that replace the unpacked cells of the buckets in `buckets_ms` with `folded`.
-pub(super) fn recomputed_cells(
-    shard: &ScopedView,
-    definition: &Definition,
-    buckets_ms: Range<i64>,
-    folded: &Partial,
-) -> Result<HashMap<Vec<u8>, Option<Cell>>> {
-    let mut cells = HashMap::new();
-    for (tier, stored, partial) in tiers(&shard.view, definition, folded) {
-        for cell_key in stored.keys_between(buckets_ms.start, buckets_ms.end)? {
-            cells.insert(stored.key(&cell_key), None);
-        }
-        let retained = partial.cells().filter(|(cell_key, _)| shard.keeps(tier, cell_key));
-        cells.extend(retained.map(|(cell_key, cell)| (stored.key(cell_key), Some(cell.clone()))));
-    }
-    Ok(cells)
-}
-
-/// Returns the time of the first event that passes a single-player filter.
-fn first_of(shard: &ScopedView, filter: &EventFilter) -> Result<Option<i64>> {
-    let page = shard.events.player_page(filter, &Column::event(Some(&[])), Direction::Forward, None, 1)?;
-    Ok(page.events.first().and_then(|first| first.event.as_ref()).map(|event| event.event_time_ms))
-}
-
-/// Returns the end of the consecutive buckets from `start_ms` in which the player has events, up to [`RUN_BUCKETS_MAX`]
-/// buckets.
-fn run_end(shard: &ScopedView, left: &EventFilter, start_ms: i64, unit: &Tier) -> Result<i64> {
-    let mut end_ms = unit.end(start_ms);
-    for _ in 1..RUN_BUCKETS_MAX {
-        let next = EventFilter { time_ms: end_ms..unit.end(end_ms), ..left.clone() };
-        if first_of(shard, &next)?.is_none() {
-            break;
-        }
-        end_ms = next.time_ms.end;
-    }
-    Ok(end_ms)
-}
-
-/// Folds the events that pass `filter`. Returns false, leaving `folded` incomplete, if it uses more than `bytes_max`.
-pub(super) fn fold(
-    folded: &mut Partial,
-    events: &View,
-    definition: &Definition,
-    filter: &EventFilter,
-    bytes_max: usize,
-) -> Result<bool> {
-    for source in events.sources()?.iter().filter(|source| source.first_seq().0 <= *filter.seqs.end()) {
-        if !folded.fold(definition, events, source, filter.clone(), bytes_max)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Returns the bucket boundary that halves `piece_ms`, or `None` if the range covers only one bucket.
-pub(super) fn half(view: &View, unit: &Tier, piece_ms: Range<i64>) -> Result<Option<i64>> {
-    let last_ms = view.sources()?.iter().map(|source| source.times().1).max().unwrap_or(piece_ms.start);
-    let end_ms = piece_ms.end.min(last_ms.saturating_add(1));
-    let first_end_ms = unit.end(piece_ms.start);
-    let middle_ms = unit.start(piece_ms.start + end_ms.saturating_sub(piece_ms.start) / 2);
-    Ok((end_ms > first_end_ms).then(|| middle_ms.max(first_end_ms)))
-}
-
-/// Returns, for each tier, its stored cells and `partial` widened to its buckets.
-fn tiers<'a>(
-    view: &'a View,
-    definition: &'a Definition,
-    partial: &'a Partial,
-) -> impl Iterator<Item = (usize, StoredCells<'a>, Cow<'a, Partial>)> {
-    let tiers = 0..definition.tiers.len();
-    tiers.map(move |tier| (tier, StoredCells::of(view, definition, tier), partial.of_tier(definition, tier)))
-}
-
-/// Returns the end of a step that starts at `start_ms` and covers about `piece_cells` cells. The end is a bucket
-/// boundary of the widest tier, or `i64::MAX`.
-///
-/// Cells are counted in the narrowest tier that retains them.
-pub(super) fn piece_end(shard: &ScopedView, definition: &Definition, start_ms: i64, piece_cells: usize) -> Result<i64> {
-    let keeps = |tier: &usize| shard.retained_from[*tier].is_none_or(|from_ms| from_ms <= start_ms);
-    let tier = (0..definition.tiers.len()).find(keeps).unwrap_or(definition.tiers.len() - 1);
-    let view = &shard.view;
-    let range = definition.cells(shard.view.keyspace(), tier);
-    let from = bucket_key(&range.start, start_ms);
-    let mut rows = view.reader().rows(Family::Rollups, from.as_slice()..&range.end, Direction::Forward)?;
-    let mut cells = 0;
-    while let Some((key, _)) = rows.next()? {
-        cells += 1;
-        if cells <= piece_cells {
-            continue;
-        }
-        let bucket = bucket_of(&key[key::ROLLUP_CELL_PREFIX_BYTES..]);
-        let bucket = bucket.ok_or_else(|| Error::row("rollup cell key", "malformed"))?;
-        let end_ms = definition.widest().start(bucket);
-        if end_ms > start_ms {
-            return Ok(end_ms);
-        }
-    }
-    Ok(i64::MAX)
+    events.sort_unstable();
+    Ok(events)
 }

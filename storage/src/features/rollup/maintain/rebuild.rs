@@ -1,13 +1,13 @@
 //! Rebuilds: how a rollup removes forgotten players and deleted events that another shard has counted.
 //!
 //! A split leaves the cells of a rollup that is not grouped by player in the parent, whereas the events of the moved
-//! players end up only in the child. Neither shard can then apply an erasure to those cells. The child lacks the cells,
-//! and the parent lacks the events to subtract or to recompute from.
+//! players end up only in the child. [Debits](super::debits) correct the aggregates that subtract, but neither shard has
+//! all the events from which to recompute the others.
 //!
-//! Such a rollup is replaced by a new version with the same columns ([`crate::rollup::definition::versions`]). Each
-//! shard backfills that version from its own players' events and omits the players forgotten so far. Later erasures
-//! apply locally again, until the next split. The old version keeps serving the buckets that have lost events to
-//! retention, so those cannot be corrected ([`correctable_from`]).
+//! Such a rollup, and any from before cluster version 5, is replaced by a new version with the same columns
+//! ([`crate::rollup::definition::versions`]). Each shard backfills that version from its own players' events and omits
+//! the players forgotten so far. Later erasures apply locally again, until the next split. The old version keeps
+//! serving the buckets that have lost events to retention, so those get only the debits ([`correctable_from`]).
 //!
 //! A [deletion](crate::deletion) needs the same after a split, and always in a format before 13. Until the new
 //! version exists, readers use a transient one ([`crate::rollup::definition::drift`]).
@@ -41,7 +41,7 @@ pub(super) fn precedes_deletion(state: &ShardState, rollup: &Rollup) -> bool {
 
 /// Returns whether a shard can correct the cells of `rollup`, its own copy of the definition, for its next deletion.
 pub(crate) fn follows_next_deletion(state: &ShardState, rollup: &Rollup) -> bool {
-    rollup.split.is_none() && !precedes_deletion(state, rollup)
+    (rollup.split.is_none() || rollup.uses_debits) && !precedes_deletion(state, rollup)
 }
 
 /// Returns whether a shard may have hidden events that it cannot remove from `rollup`, which is the shard's own copy of
@@ -52,7 +52,7 @@ fn is_missed(view: &View, rollup: &Rollup) -> bool {
     }
 
     // A rollup has no split scope if it is grouped by player or was defined after the shard's last split.
-    let Some(scope) = rollup.split else { return false };
+    let Some(scope) = rollup.split.filter(|_| !rollup.uses_debits) else { return false };
     let has_inherited_events = scope.from_seq > 1;
     let is_parent = scope.hlc > 0;
     let is_affected = match rollup.erasure() {
@@ -65,12 +65,11 @@ fn is_missed(view: &View, rollup: &Rollup) -> bool {
     is_affected && view.erased().0 > since
 }
 
-/// Returns whether a rollup version may count deleted events, despite the corrections that a reader makes.
+/// Returns whether a rollup version may count removed events, despite the corrections that a reader makes.
 pub fn misses_deletions(views: &[View], rollup: RollupId) -> Result<bool> {
-    for view in views.iter().filter(|view| view.deleted().0 > 0) {
+    for view in views.iter().filter(|view| view.last_hidden().0 > 0) {
         if let Some(rollup) = view.rollup(rollup)?
-            && (precedes_deletion(view.state(), &rollup)
-                || corrections::pending_events(view, &[rollup])? > CORRECTED_EVENTS_MAX)
+            && (is_missed(view, &rollup) || corrections::pending_events(view, &[rollup])? > CORRECTED_EVENTS_MAX)
         {
             return Ok(true);
         }

@@ -83,20 +83,16 @@ impl RollupScope {
         }
     }
 
-    /// Returns this scope with the first player forgotten after `erased` removed from the buckets before
-    /// `erased_to_ms`.
-    pub(in crate::features::rollup) fn with_erased_to(self, erased_to_ms: i64) -> Self {
-        Self { erased_to_ms, ..self }
+    /// Returns this scope with the erasures that `watermark` has applied.
+    pub(in crate::features::rollup) fn with_erased(self, watermark: &RollupMark) -> Self {
+        let erased = self.erased.max(Hlc(watermark.erased_hlc));
+        Self { erased, erased_to_ms: watermark.erased_to_ms.unwrap_or(i64::MIN), ..self }
     }
 
-    /// Returns the time from which a forgotten player's events are removed from the rollup. It excludes times with
-    /// dropped events and, if buckets are recomputed, buckets with events in another shard.
-    pub(in crate::features::rollup) fn erased_from(&self, definition: &Definition, time: &Time) -> i64 {
-        let is_apart = definition.erasure == Erasure::Recompute && time.hlc > self.split.0;
-        complete_from(
-            definition,
-            if is_apart { time.events_from_ms.max(self.whole_from_ms) } else { time.events_from_ms },
-        )
+    /// Returns the time from which a removal at `at` finds all events of a bucket's cells in this shard, or 0 for all.
+    /// A parent keeps the departed players' events for the removals from before its split.
+    pub(super) fn whole_from_ms_at(&self, at: Hlc) -> i64 {
+        if at > self.split { self.whole_from_ms } else { 0 }
     }
 
     /// Returns the timestamp of the last erasure that the rollup reflects.
@@ -115,7 +111,7 @@ impl RollupScope {
         if definition.erasure == Erasure::Keep {
             return None;
         }
-        let from_ms = self.erased_from(definition, time);
+        let from_ms = erased_from_ms(time);
         if time.hlc <= self.erased.0 {
             return Some(from_ms..ALWAYS.end);
         }
@@ -123,8 +119,13 @@ impl RollupScope {
     }
 }
 
-/// Returns the time from which a player's events can be removed from a rollup, given that events before `dropped_ms`
-/// had been dropped when the player was forgotten.
+/// Returns the time from which an erasure removes its player's events from a rollup. Earlier ones had expired.
+pub(super) fn erased_from_ms(time: &Time) -> i64 {
+    if time.events_from_ms > 0 { time.events_from_ms } else { i64::MIN }
+}
+
+/// Returns the time from which all aggregates of a rollup are free of forgotten players, given that events before
+/// `dropped_ms` have been dropped.
 ///
 /// Dropped events cannot be subtracted, and a bucket of any tier cannot be recomputed if any of its events were
 /// dropped.
@@ -201,22 +202,15 @@ impl ScopedView {
     }
 
     /// Returns the counted events of the players that this shard currently owns, regardless of which shard's cells
-    /// count them. Applied erasures hide events even in buckets that a split prevented the shard from correcting.
+    /// count them.
     pub(in crate::features::rollup) fn own_events(&self, definition: &Definition) -> Result<View> {
-        let own = RollupScope { tokens: self.view.range(), whole_from_ms: 0, ..self.counts };
+        let own = RollupScope { tokens: self.view.range(), ..self.counts };
         Self::events(&self.view, definition, &own)
     }
 
-    /// Returns the time before which a parent shard still has to remove players that were forgotten before its split.
-    /// The child already treats those erasures as applied. Returns 0 if there are none.
-    pub(in crate::features::rollup) fn inherited_erasure_ms(shards: &[Self]) -> Result<i64> {
-        let mut before_ms = 0;
-        for Self { view, counts, .. } in shards {
-            if view.erasures()?.first_after(counts.erased).is_some_and(|(_, time)| time.hlc <= counts.split.0) {
-                before_ms = before_ms.max(counts.whole_from_ms);
-            }
-        }
-        Ok(before_ms)
+    /// Returns whether the stored cells have all events from before the shard's last split.
+    pub(in crate::features::rollup) fn has_materialized_split(&self) -> bool {
+        self.view.state().split.is_none_or(|split| split.seq <= self.watermark.seq)
     }
 
     /// Returns the time before which buckets may still count players forgotten after a split, because a shard other
@@ -225,7 +219,8 @@ impl ScopedView {
         for Self { view, .. } in shards {
             let is_split = view.state().split.is_some_and(|split| view.erased().0 > split.hlc);
             let is_missed = rebuild::misses_erasures(std::slice::from_ref(view), definition.id)?;
-            if is_split || is_missed || !view.erasures()?.is_empty() {
+            let may_keep = definition.erasure == Erasure::Keep && (is_split || !view.erasures()?.is_empty());
+            if is_missed || may_keep {
                 return Ok(shards.iter().map(|shard| shard.counts.whole_from_ms).max().unwrap_or(0));
             }
         }

@@ -20,11 +20,15 @@ use galoo_proto::{Keyspace, RollupId, Seq};
 use super::{Parts, Slice, merged::Merged, warm::LastReads};
 use crate::{
     Result,
+    erasure::ALWAYS,
     lru::Lru,
     rollup::{
         Definition,
         aggregate::partial::Partial,
-        maintain::scope::{RollupScope, ScopedView},
+        maintain::{
+            debits::Debits,
+            scope::{RollupScope, ScopedView},
+        },
         summary::Changes,
     },
     view::Source,
@@ -339,13 +343,18 @@ impl RollupCache {
 
     /// Returns merged cells that cover at least the slice's buckets, at watermarks that all views have reached.
     ///
-    /// Returns `None` if the cells are too large to cache, or if a view is older than every cached version. The caller
-    /// then streams the rollup from the store.
+    /// Returns `None` if the cells are too large to cache, if a view is older than every cached version, or if a debit
+    /// may cover events that no stored cell has yet. The caller then streams the rollup from the store.
     pub(in crate::features::rollup) fn merged(
         &self,
         slice: &Slice,
         shards: &[ScopedView],
     ) -> Result<Option<Arc<Merged>>> {
+        // The cached range may be wider than the slice.
+        let all = || Slice { buckets_ms: ALWAYS, ..slice.clone() };
+        if !shards.iter().all(ScopedView::has_materialized_split) && !Debits::read(shards, &all())?.is_empty() {
+            return Ok(None);
+        }
         let merged_key = merged_key(slice, shards);
         let key = Key::Merged(merged_key.clone());
         let too_large = Key::TooLarge(merged_key);

@@ -23,7 +23,7 @@ use crate::{
             packed::PackedCells,
             partial::Partial,
         },
-        maintain::scope::ScopedView,
+        maintain::{debits::Debits, scope::ScopedView},
     },
     view::Source,
 };
@@ -42,7 +42,8 @@ pub(in crate::features::rollup) struct Merged {
 }
 
 impl Merged {
-    /// Reads and merges a slice's cells from the store, at the stored watermarks.
+    /// Reads and merges a slice's cells from the store, at the stored watermarks, less their debits. If there are any,
+    /// the shards must have materialized all events from before their splits.
     ///
     /// Returns `None` if they use more than `bytes_max`.
     pub(in crate::features::rollup) fn read(
@@ -91,6 +92,8 @@ impl Merged {
         cells.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
         let mut merged = Self { slice, watermarks, cells, read, memory_bytes };
         merged.bound();
+        let mut debits = Debits::read(shards, &merged.slice)?;
+        merged.cells.retain_mut(|(cell_key, cell)| debits.apply(cell_key, cell));
         merged.count_bytes();
         Ok(Some(merged).filter(|merged| merged.memory_bytes <= bytes_max))
     }

@@ -1,6 +1,6 @@
 //! Reads one player's rows of a rollup that is grouped by player, without reading other players' cells or events.
 
-use std::{collections::BinaryHeap, sync::Arc};
+use std::sync::Arc;
 
 use galoo_proto::{Seq, Token};
 
@@ -44,7 +44,7 @@ impl PlayerRows {
         slice.add(&mut unmaterialized, &folded);
         let keys = definition.cells_of(view.keyspace(), slice.tier, Token::of(player));
         let stored = CellPages { left: Some(keys), ..CellPages::new(view, &slice) };
-        let mut cells = StreamedCells { slice, inputs: Vec::new(), heads: BinaryHeap::new() };
+        let mut cells = StreamedCells::new(&[], slice)?;
         cells.add(InputCells::Stored(stored))?;
         cells.add(InputCells::Folded(unmaterialized.into_sorted().into_iter()))?;
         Ok(Self { definition, player: player.to_owned(), cells, row: (Vec::new(), Cell::new(&[])) })

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use galoo_proto::{
     Keyspace, RollupId, Seq,
     peer::{FoldedCells, Row},
+    record::RollupMark,
 };
 use prost::Message;
 
@@ -40,11 +41,14 @@ pub trait RemoteFolds: Send + Sync {
 pub fn fold_for_peer(view: &View, rollup: RollupId, seqs: RangeInclusive<u64>) -> Result<Option<FoldedCells>> {
     let Some(stored) = view.rollup(rollup)? else { return Ok(None) };
     let definition = Definition::of_row(&stored)?;
-    let shard = ScopedView::stored(view, &definition)?;
+    // The reader has applied all erasures to its cells.
+    let all_erased = RollupMark { erased_hlc: view.erased().0, ..RollupMark::default() };
+    let counts = ScopedView::stored(view, &definition)?.counts.with_erased(&all_erased);
+    let events = ScopedView::events(view, &definition, &counts)?;
     let mut partial = Partial::default();
     let sources = view.sources_after(Seq(seqs.start().saturating_sub(1)))?;
     for source in sources.into_iter().take_while(|source| source.first_seq().0 <= *seqs.end()) {
-        if !partial.fold(&definition, &shard.events, &source, with_seqs(seqs.clone()), BYTES_MAX)? {
+        if !partial.fold(&definition, &events, &source, with_seqs(seqs.clone()), BYTES_MAX)? {
             return Ok(None);
         }
     }
@@ -63,7 +67,9 @@ impl Partial {
     ) -> Result<()> {
         let view = &shard.view;
         let last = source.last_seq().0;
-        while let Some(there) = view.remote_folds().filter(|_| from <= last) {
+        // A node of the previous release counts forgotten players until its own cells have lost them.
+        let counts_alike = view.erased().0 == 0 || view.remote_location().is_none_or(|there| there.is_same_build);
+        while let Some(there) = view.remote_folds().filter(|_| counts_alike && from <= last) {
             view.check_cancelled()?;
             let through = last.min(from + EVENTS_MAX - 1);
             let Some(folded) = there.fold(view.keyspace(), definition.id, from..=through) else { break };

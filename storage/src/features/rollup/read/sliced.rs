@@ -41,7 +41,7 @@ fn unmaterialized(shard: &ScopedView) -> u64 {
 
 /// Like [`CellRows::open`], for a reader that ignores sum cells.
 pub(super) fn open(views: &[View], slice: &Slice, more: Partial, cache: &RollupCache) -> Result<CellRows> {
-    if !slice.definition.groups_by_player() || slice.definition.groups_max.is_some() {
+    if !slice.definition.groups_by_player() {
         return CellRows::open(views, slice, more, cache);
     }
     let mut shards = ScopedView::all(views, &slice.definition)?;
@@ -49,7 +49,7 @@ pub(super) fn open(views: &[View], slice: &Slice, more: Partial, cache: &RollupC
     if shards.iter().map(unmaterialized).sum::<u64>() <= SLICE_EVENTS || cache.merged(&retained, &shards)?.is_some() {
         return CellRows::open(views, slice, more, cache);
     }
-    let mut cells = StreamedCells { slice: retained.clone(), inputs: Vec::new(), heads: Default::default() };
+    let mut cells = StreamedCells::new(&shards, retained.clone())?;
     cells.add(InputCells::Folded(more.into_sorted().into_iter()))?;
     // A rollup that is grouped by player has no packed cells.
     for shard in &shards {

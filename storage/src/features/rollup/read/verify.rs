@@ -60,8 +60,7 @@ pub enum SkipReason {
     /// Retention has dropped some of the buckets' events.
     #[error("their events have expired")]
     Expired,
-    /// The buckets precede a split, and legitimately count forgotten players: the policy is `keep`, or the parent is
-    /// still applying an erasure from before the split.
+    /// The buckets precede a split, and legitimately count forgotten players, because the policy is `keep`.
     #[error("they precede a shard split and may count forgotten players")]
     Erasure,
 }
@@ -88,7 +87,7 @@ fn dropped_ms(shards: &[ScopedView]) -> i64 {
 fn comparable_from(shards: &[ScopedView], definition: &Definition) -> Result<(i64, SkipReason)> {
     let erasure_ms = match definition.erasure {
         Erasure::Keep => ScopedView::pending_erasure_ms(shards, definition)?,
-        Erasure::Subtract | Erasure::Recompute => ScopedView::inherited_erasure_ms(shards)?,
+        Erasure::Subtract | Erasure::Recompute => 0,
     };
     let expired_ms = dropped_ms(shards);
     let reason = if erasure_ms > expired_ms { SkipReason::Erasure } else { SkipReason::Expired };

@@ -312,7 +312,7 @@ mod tests {
             let mut time_ms = 0;
             for (seq, (pause_ms, role)) in (1..).zip(steps) {
                 time_ms += pause_ms;
-                all.push(Event { player: 0, time_ms, seq, role });
+                all.push(Event { player: 0, time_ms, tie_key: 0, seq, role });
             }
             let read = &all[all.partition_point(|event| event.time_ms < read_ms)..];
             let from_ms = read_ms + margin_ms;

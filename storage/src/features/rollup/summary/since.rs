@@ -71,11 +71,15 @@ impl Since {
             // Cells also count the events that have expired.
             let before = self.before(&view.reading(ALWAYS, view.range(), earlier))?;
             for tokens in deleted.token_ranges() {
-                before.visit_events(deleted.seqs(), tokens, &mut |_, player| {
-                    if self.players.last().is_none_or(|previous| previous != player) {
-                        self.players.push(player.to_owned());
-                    }
-                })?;
+                before.visit_events(
+                    deleted.seqs(),
+                    EventFilter { tokens, ..EventFilter::default() },
+                    &mut |_, player| {
+                        if self.players.last().is_none_or(|previous| previous != player) {
+                            self.players.push(player.to_owned());
+                        }
+                    },
+                )?;
             }
         }
         Ok(true)

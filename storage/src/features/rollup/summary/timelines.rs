@@ -59,6 +59,8 @@ pub struct Event {
     pub player: u32,
     /// The event time in Unix milliseconds.
     pub time_ms: i64,
+    /// The [key](crate::ties) that orders events of equal time.
+    pub tie_key: i64,
     /// The sequence number.
     pub seq: u64,
     /// The meaning that the reader gave to the event's type.
@@ -97,6 +99,10 @@ impl Timelines {
         };
         for source in &selection.view.sources_after(Seq(filter.seqs.start().saturating_sub(1)))? {
             let filter = if matches!(source, Source::Chunk(_)) { &of_chunks } else { &of_segments };
+            if !source.may_match(filter) {
+                continue;
+            }
+            let tie_keys = selection.view.tie_keys(source.first_seq().0..=source.last_seq().0)?;
             for batch in selection.view.source_batches(source, &columns, filter)? {
                 let batch = batch?;
                 let mut is_counted = vec![true; batch.num_rows()];
@@ -125,7 +131,8 @@ impl Timelines {
                     previous = Some((id, player));
                     if let Some(player) = player {
                         let seq = seqs.value(row).cast_unsigned();
-                        self.events.push(Event { player, time_ms: times.value(row), seq, role });
+                        let tie_key = tie_keys.of(Seq(seq));
+                        self.events.push(Event { player, time_ms: times.value(row), tie_key, seq, role });
                     }
                 }
                 check(reserve, self.memory_bytes())?;
@@ -155,7 +162,7 @@ impl Timelines {
         &self.ids
     }
 
-    /// Returns the events of each player, in the order of time and sequence number.
+    /// Returns the events of each player, in the order of time and tie key.
     pub fn each(&self) -> impl Iterator<Item = &[Event]> {
         self.events.chunk_by(|previous, next| previous.player == next.player)
     }

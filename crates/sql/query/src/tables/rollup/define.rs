@@ -157,13 +157,27 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     let statement = new.text();
     let name = name.clone();
     let groups_max = options.max_groups.unwrap_or(0);
-    let rest = Rollup { erasure: options.erasure.unwrap_or_default().into(), ..Rollup::default() };
-    let rollup = Rollup { version, name, statement, event_types, predicates, columns, groups_max, ..rest };
+    let rollup = Rollup { version, name, statement, event_types, predicates, columns, groups_max, ..Rollup::default() };
     if !rollup.columns.iter().any(|column| matches!(column.kind, Some(Kind::Bucket(_)))) {
         return Err(unmaintainable("GROUP BY must include time_bucket('width', event_time)"));
     }
     let tiers = buckets::tiers(first_tier, options)?;
-    checked(Rollup { tiers, ..rollup })
+    let mut rollup = checked(Rollup { tiers, ..rollup })?;
+    rollup.set_erasure(options.erasure.unwrap_or(default_erasure(&Definition::parse(&rollup)?)));
+    checked(rollup)
+}
+
+/// Returns the policy with which a rollup stays equal to its query after erasures and aliases.
+fn default_erasure(definition: &Definition) -> Erasure {
+    if definition.groups_by_player() {
+        // Its cells are deleted with their player, so it has no policy.
+        Erasure::Keep
+    } else if definition.reads_player() {
+        // Subtraction would count events under the ids that they were sent with.
+        Erasure::Recompute
+    } else {
+        Erasure::Subtract
+    }
 }
 
 /// Validates a definition. If erasure by subtraction is impossible, as for a minimum or a set, the policy falls back to
@@ -198,7 +212,9 @@ pub async fn extend(context: &SessionContext, existing: &Rollup, added: &[Select
     let version = FORMAT_VERSION;
     let statement = new.text();
     let replaces = existing.id;
-    checked(Rollup { version, id: 0, statement, columns, replaces, ..existing.clone() })
+    // A stored rollup that keeps forgotten players goes on doing so, whatever the default is today.
+    let erasure = if existing.erasure() == Erasure::Subtract { planned.erasure } else { existing.erasure };
+    checked(Rollup { version, id: 0, statement, columns, replaces, erasure, ..existing.clone() })
 }
 
 /// Replaces a column of `rounding` with the aggregate's column from which it is computed.
@@ -293,12 +309,15 @@ mod tests {
         for (aggregate, options, erasure) in [
             ("sum(price)", "", Erasure::Subtract),
             ("max(price)", "", Erasure::Recompute),
-            ("count(distinct player_id)", "", Erasure::Recompute),
-            ("count(*)", ", max_groups = 5", Erasure::Recompute),
+            ("count(*) FILTER (WHERE player_id <> 'tester')", "", Erasure::Recompute),
+            ("count(*) FILTER (WHERE player_id <> 'tester')", "WITH (erasure = 'subtract')", Erasure::Subtract),
+            ("max(price)", "WITH (erasure = 'subtract')", Erasure::Recompute),
+            ("count(*)", "WITH (max_groups = 5)", Erasure::Recompute),
+            ("sum(price)", "WITH (erasure = 'keep')", Erasure::Keep),
         ] {
             let mut world = Fixture::new();
             let select = format!(
-                "SELECT time_bucket('1 hour', event_time) AS b, event_type, {aggregate} FROM events GROUP BY 1, 2 WITH (erasure = 'subtract'{options})"
+                "SELECT time_bucket('1 hour', event_time) AS b, event_type, {aggregate} FROM events GROUP BY 1, 2 {options}"
             );
             world.define(1, "r", &select).await.expect("defined");
             assert_eq!(world.view().rollups().expect("reads")[0].erasure(), erasure, "{select}");
