@@ -243,7 +243,7 @@ chaos: jepsen ## run every workload and fault on real clusters, in about an hour
 	bin/galoo-jepsen suite --previous "$$previous" --seed $(or $(SEED),1) $(if $(TIME),--time $(TIME)) \
 		$(if $(OUT),--out "$(OUT)")
 
-known-bugs: prepare-test ## check that the chaos runner detects the bugs of releases 0.1.0 to 0.3.0, which it builds
+known-bugs: prepare-test ## check that the chaos runner detects the bugs of releases 0.1.0 to 0.4.0, which it builds
 	for release in d188639 9544a2f 1764012; do tools/release/build $$release; done
 	$(call run_full_tier,$(call tests_named,$(KNOWN_BUGS_TESTS)))
 

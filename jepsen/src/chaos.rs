@@ -117,6 +117,8 @@ impl<'a> Run<'a> {
             scratch,
             credentials: None,
             clients: options.clients(),
+            seed: options.shared.seed,
+            steps: options.steps.clone(),
             shared_clients: Arc::default(),
         };
         let nodes = match &options.against {

@@ -45,6 +45,10 @@ pub struct Options {
     /// The workload; `galoo-jepsen list` shows them
     #[arg(long, value_parser = workload)]
     pub(super) workload: &'static Definition,
+    /// The kinds of step of the workload game, such as `append,update`, or those to omit, such as `no-undo`
+    /// [default: all]
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    pub(super) steps: Vec<String>,
     /// Faults separated by commas, `mixed` or `none`; `galoo-jepsen list` shows them
     #[arg(long, default_value = "none")]
     pub(super) nemesis: Selection,
@@ -112,6 +116,7 @@ impl Options {
         let (secure, cold, latency_ms, zone_latency_ms, hold, ignore_syncs, against, kafka, redis) = Default::default();
         Self {
             workload,
+            steps: Vec::new(),
             nemesis,
             nodes,
             shared,
@@ -146,6 +151,7 @@ impl Options {
             ensure!(self.shared.previous.is_some(), "the fault upgrade needs --previous");
             ensure!(!self.secure && !self.cold, "the fault upgrade supports neither --secure nor --cold");
         }
+        ensure!(self.steps.is_empty() || *name == "game", "the workload {name} does not support --steps");
         ensure!(!self.secure || requires.allows_secure_mode(), "the workload {name} does not support --secure");
         ensure!(!self.cold || *stores_events, "the workload {name} stores no events, so it does not support --cold");
         match requires {
@@ -165,6 +171,7 @@ impl Options {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let flags = [
             ("workload", Some(self.workload.name.to_owned())),
+            ("steps", Some(self.steps.join(","))),
             ("nemesis", self.against.is_none().then(|| self.nemesis.to_string())),
             ("nodes", self.against.is_none().then(|| self.nodes.to_string())),
             ("clients", Some(self.clients().to_string())),

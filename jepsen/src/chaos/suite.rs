@@ -131,7 +131,7 @@ impl Suite {
         run.cold = true;
         runs.push(run);
         // A mixed run may draw no split, after which moves, deletions, claims and cursors must follow their tokens.
-        for workload in ["corrections", "accounts"] {
+        for workload in ["corrections", "accounts", "game"] {
             let splits = Selection::Listed(vec![Fault::Split, Fault::Merge, Fault::Kill, Fault::PartitionLeader]);
             let mut run = Options::new(options::workload(workload)?, splits, 3, self.shared.clone());
             run.secure = true;

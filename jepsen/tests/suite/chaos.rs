@@ -22,7 +22,10 @@ fn run(arguments: &str, code: i32) -> Run {
     if !arguments.contains("--clients") {
         command.args(["--clients", "6"]);
     }
-    let output = command.args(["--seed", &tier::seed(1).to_string()]).output().expect("runs");
+    if !arguments.contains("--seed") {
+        command.args(["--seed", &tier::seed(1).to_string()]);
+    }
+    let output = command.output().expect("runs");
     let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{printed}\nresults: {}", dir.keep().display());
     Run { dir, printed }
@@ -106,6 +109,21 @@ fn indexes_and_the_change_stream_survive_splits_and_lost_leaders() {
 }
 
 #[test]
+fn a_game_equals_its_model() {
+    run("--workload game --nemesis split,kill --hold 3s --time 15s", 0);
+}
+
+#[test]
+#[ignore = "full tier: three runs of two minutes, or GALOO_GAME_SEEDS"]
+fn games_equal_their_models_under_faults() {
+    let first = tier::seed(1);
+    for offset in 0..tier::number("GALOO_GAME_SEEDS").unwrap_or(3) {
+        let faults = "split,merge,move,kill,partition-leader";
+        run(&format!("--workload game --nemesis {faults} --time 2m --seed {}", first.wrapping_add(offset)), 0);
+    }
+}
+
+#[test]
 #[ignore = "full tier: takes over a minute"]
 fn a_timed_suite_runs_mixed_faults_and_reports_totals() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -128,6 +146,7 @@ fn unsupported_runs_are_refused() {
         ("--workload log --nemesis upgrade", 3, "needs --previous"),
         ("--workload bank --nemesis upgrade", 3, "does not run on the release"),
         ("--workload kafka --secure", 3, "does not support --secure"),
+        ("--workload log --steps append", 3, "does not support --steps"),
         ("--workload log --binary missing", 3, "no galoo binary at missing"),
         ("--workload log --binary /bin/false", 3, "exit status: 1"),
     ] {
@@ -298,5 +317,21 @@ mod known_bugs {
         }
         let arguments = format!("--workload log --nemesis rolling-wipe --time 1s --recovery 30s --binary {binary:?}");
         run(&arguments, 1).assert_found("no-recovery");
+    }
+
+    #[test]
+    #[ignore = "make known-bugs: builds and runs an old release"]
+    fn undone_imports_that_stay_in_rollups_are_detected_in_release_0_4() {
+        let steps = "append,import,undo,compact";
+        let arguments = format!("--workload game --steps {steps} --time 30s --binary {:?}", release("fbc1263"));
+        run(&arguments, 1).assert_found("wrong-result");
+    }
+
+    #[test]
+    #[ignore = "make known-bugs: builds and runs an old release"]
+    fn events_lost_by_an_update_during_an_alias_removal_are_detected_in_release_0_4() {
+        let steps = "append,update,alias,unalias";
+        let arguments = format!("--workload game --steps {steps} --time 5m --binary {:?}", release("fbc1263"));
+        run(&arguments, 1).assert_found("lost-events");
     }
 }

@@ -8,6 +8,7 @@ mod cell;
 mod corrections;
 mod credentials;
 mod erasure;
+mod game;
 mod kafka;
 mod leaderboard;
 mod list_append;
@@ -126,4 +127,5 @@ pub const WORKLOADS: &[Definition] = &[
     pipes::DEFINITION,
     corrections::DEFINITION,
     accounts::DEFINITION,
+    game::DEFINITION,
 ];

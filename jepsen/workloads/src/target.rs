@@ -46,6 +46,10 @@ pub struct Target {
     pub credentials: Option<Credentials>,
     /// The number of concurrent clients.
     pub clients: u8,
+    /// The seed of the run.
+    pub seed: u64,
+    /// The kinds of step of the workload `game`, or with `no-` those that it omits. If empty, it has all.
+    pub steps: Vec<String>,
     /// The handles that [`Target::shared_client`] has connected, by their first node. Start with the default.
     pub shared_clients: Arc<[OnceCell<Client>; 5]>,
 }
