@@ -4,11 +4,11 @@
 //! case and punctuation. Signatures are matched more strictly, so that ordinary files are not taken for exports.
 //! A field with a leading `+` counts only in files.
 
-use std::str::FromStr;
+use std::{str::FromStr, sync::LazyLock};
 
 use galoo_proto::Token;
 
-use crate::{fields::FieldPath, json::Members};
+use crate::{fields::FieldPath, json::Members, names::loose};
 
 type Names = &'static [&'static str];
 
@@ -296,6 +296,19 @@ pub(crate) const VENDORS: &[Vendor] = &[
         envelopes: &["properties"],
     },
 ];
+
+/// Returns whether a dotted path, such as `event.event_data`, is that of an envelope in some product's exports.
+pub fn is_envelope(path: &str) -> bool {
+    /// The loose form of each envelope, and whether it matches any ending.
+    static ENVELOPES: LazyLock<Vec<(String, bool)>> = LazyLock::new(|| {
+        VENDORS.iter().flat_map(|vendor| vendor.envelopes).map(|name| (loose(name), name.ends_with('*'))).collect()
+    });
+    let name = loose(path);
+    ENVELOPES.iter().any(|(envelope, is_prefix)| match *is_prefix {
+        true => !path.contains('.') && name.len() > envelope.len() && name.starts_with(envelope.as_str()),
+        false => name == *envelope,
+    })
+}
 
 /// Returns the pseudo-player of an event without a player.
 ///

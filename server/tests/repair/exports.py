@@ -1,7 +1,7 @@
 """What queries see after an import of another product's export. Usage: exports.py GALOO [CASE...]
 
 The tests of the import crate check how each layout maps to events. These cases check the effects on a node: merged
-players, deduplication, columns, and the removal of a property from its envelope.
+players, deduplication, columns, and changes of a property in its envelope.
 """
 
 from games import run_cases
@@ -213,6 +213,23 @@ def an_update_removes_a_property_from_envelopes(game):
     check_no_phone_number(game, count)
 
 
+def an_update_replaces_a_property_in_envelopes(game):
+    count = load_phone_numbers(game)
+    expected = sorted(str(properties).replace(PHONE, "unlisted") for properties in game.properties())
+    game.check(("UPDATE events SET phone = 'unlisted' WHERE true", f"UPDATE {count}"))
+    expect_equal(sorted(map(str, game.properties())), expected, "the properties")
+
+
+def an_update_leaves_a_key_that_another_envelope_hides(game):
+    envelopes = {"event_properties": {"usd": 1, "eur": 2}, "user_properties": {"usd": 90}}
+    game.load([{"amplitude_id": 7, "user_id": "quin", "event_type": "buy", "event_time": NOON, **envelopes}])
+    for assignments, expected in [("usd = 5", {"usd": 5, "eur": 2}), ("usd = eur, eur = usd", {"usd": 2, "eur": 5})]:
+        game.check((f"UPDATE events SET {assignments} WHERE true", "UPDATE 1"))
+        [stored] = game.properties()
+        expect_equal({name: stored[name] for name in expected}, expected, "the columns")
+        expect_equal([stored[name] for name in envelopes], [expected, {"usd": 90}], "the envelopes")
+
+
 if __name__ == "__main__":
     run_cases(
         guests_keep_their_history_after_signing_in,
@@ -228,4 +245,6 @@ if __name__ == "__main__":
         an_envelope_named_properties_does_not_hide_its_keys,
         an_ingest_rule_drops_a_property_from_envelopes,
         an_update_removes_a_property_from_envelopes,
+        an_update_replaces_a_property_in_envelopes,
+        an_update_leaves_a_key_that_another_envelope_hides,
     )

@@ -1,5 +1,7 @@
 """Unusual values of properties, and updates that must keep them. Usage: properties.py GALOO [CASE...]"""
 
+import json
+
 from games import run_cases
 
 from galoo_nodes import expect, expect_equal
@@ -110,6 +112,88 @@ def an_update_keeps_values_that_do_not_fit_the_column(game):
     expect_equal(game.properties(), [{}] * 3, "after the removal")
 
 
+def update(game, assignments, *expected):
+    """Updates all events, and compares their properties with the expected ones."""
+    game.check((f"UPDATE events SET {assignments} WHERE true", f"UPDATE {len(expected)}"))
+    # In Python, 1 equals both 1.0 and True.
+    stored, expected = (json.dumps(events, sort_keys=True) for events in (game.properties(), expected))
+    expect_equal(stored, expected, f"the properties after {assignments}")
+
+
+def add_events(game, *properties):
+    game.add(*((f"p{number}", f"2024-09-14 12:0{number}", "raid", each) for number, each in enumerate(properties)))
+
+
+def a_renamed_property_keeps_its_values(game):
+    values = [["axe", 2], {"helm": [1]}, "[1]", "7", 7, 2.0, True, 10**40 + 1, None]
+    add_events(game, *({"gear": value} for value in values), {})
+    update(game, "items = gear, gear = null", *({"items": value} for value in values), {})
+    game.cluster.cli("compact", "--game", game.name)
+    update(game, '"prop.seq" = (events.items), items = DEFAULT', *({"seq": value} for value in values), {})
+    update(game, "properties = '{}', gear = \"prop.seq\"", *({"gear": value} for value in values), {})
+
+
+def a_renamed_property_keeps_values_that_do_not_fit(game):
+    values = [3, "many", 0.5, [3], 2**64, "4"]
+    add_events(game, *({"lives": value} for value in values))
+    game.declare("lives", "int")
+    game.check(
+        ("UPDATE events SET hp = lives + 1, lives = NULL WHERE true", "42804"),
+        ("UPDATE events SET hp = coalesce(lives, 0), lives = NULL WHERE true", "42804"),
+    )
+    update(game, "hp = lives, lives = null", *({"hp": value} for value in values))
+
+
+def properties_of_different_types_swap(game):
+    add_events(game, {"a": 1, "b": ["x"]}, {"a": 2**53 + 1, "b": "y"}, {"a": 3})
+    update(game, "a = b, b = a", {"a": ["x"], "b": 1}, {"a": "y", "b": 2**53 + 1}, {"b": 3})
+
+
+def a_chosen_value_moves_unchanged(game):
+    add_events(game, {"n": 0, "gear": [1], "loot": 5}, {"n": 1, "loot": {"a": 1}}, {"n": 2, "loot": 7}, {"n": 3})
+    update(
+        game,
+        "items = coalesce(gear, loot, 'none'), gear = NULL, loot = NULL",
+        *({"n": n, "items": value} for n, value in enumerate([[1], {"a": 1}, 7, "none"])),
+    )
+    choice = "CASE n WHEN 0 THEN '[2]' ELSE CASE WHEN n < 9 THEN nullif(items, 'none') END END"
+    update(game, f"bag = {choice}, items = NULL, n = NULL", {"bag": "[2]"}, {"bag": {"a": 1}}, {"bag": 7}, {})
+
+
+def a_chosen_value_need_not_fit_its_column(game):
+    add_events(game, {"lives": "many"}, {"hearts": 2}, {"lives": 1, "hearts": 2})
+    game.declare("lives", "int")
+    update(game, "hp = coalesce(lives, hearts), lives = NULL, hearts = NULL", {"hp": "many"}, {"hp": 2}, {"hp": 1})
+
+
+def a_computed_array_needs_a_type(game):
+    add_events(game, {"gear": ["tin"]})
+    gold = "replace(gear, 'tin', 'gold')"
+    game.check(
+        (f"UPDATE events SET items = {gold} WHERE true", "42804"),
+        ("UPDATE events SET items = other.gear FROM events other WHERE true", "42804"),
+    )
+    expected = {"items": ["gold"], "label": '["gold"]'}
+    update(game, f"items = {gold}::json, label = to_json({gold}), gear = NULL", expected)
+
+
+def an_update_changes_no_other_text(game):
+    text = '{"z": 1.50, "level": 3, "enemy": { "level": 3 }, "e": 1e2, "s": "\\u00e9"}'
+    add_events(game, text)
+    for value, member in [("4", '"level": 4, '), ("3", '"level": 3, '), ("NULL", "")]:
+        game.check(
+            (f"UPDATE events SET level = {value} WHERE true", "UPDATE 1"),
+            ("SELECT properties FROM events", [(text.replace('"level": 3, ', member),)]),
+        )
+
+
+def a_key_that_is_only_in_an_envelope_is_replaced(game):
+    add_events(game, {"event_properties": {"usd": 1}}, {"usd": 2})
+    update(game, "usd = usd * 2", {"event_properties": {"usd": 1}}, {"usd": 4})
+    update(game, "usd = 5", {"event_properties": {"usd": 5}, "usd": 5}, {"usd": 5})
+    update(game, "usd = NULL", {"event_properties": {}}, {})
+
+
 def an_update_warns_about_a_name_that_differs_only_in_case(game):
     load_values(game, "bossHP", "880")
     game.check(('UPDATE events SET "bossHP" = 90 WHERE true', "UPDATE 1"))
@@ -139,6 +223,14 @@ if __name__ == "__main__":
         an_integer_of_an_event_type_may_have_a_zero_fraction,
         an_updated_object_stays_an_object,
         an_update_keeps_values_that_do_not_fit_the_column,
+        a_renamed_property_keeps_its_values,
+        a_renamed_property_keeps_values_that_do_not_fit,
+        properties_of_different_types_swap,
+        a_chosen_value_moves_unchanged,
+        a_chosen_value_need_not_fit_its_column,
+        a_computed_array_needs_a_type,
+        an_update_changes_no_other_text,
+        a_key_that_is_only_in_an_envelope_is_replaced,
         an_update_warns_about_a_name_that_differs_only_in_case,
         a_repaired_value_is_a_number,
     )

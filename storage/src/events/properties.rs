@@ -13,7 +13,7 @@ mod numbers;
 
 use std::{borrow::Cow, collections::HashSet};
 
-pub use envelopes::Removal;
+pub use envelopes::{Removal, is_same_value};
 use galoo_proto::{
     limits::{EVENT_PROPERTIES_MAX, JSON_DEPTH_MAX, PROPERTY_NAME_BYTES_MAX},
     value::ValueKind,

@@ -207,7 +207,7 @@ impl Policy {
 
         let is_dropped = |name: &str| self.property_rule(name, event_type).is_some_and(|rule| rule.new_name.is_none());
         let (dropped, others): (Vec<_>, Vec<_>) = all().partition(|(name, _)| is_dropped(name));
-        let mut properties = Removal { properties: &dropped, levels_by_name: 1 }.apply(others);
+        let mut properties = Removal { properties: &dropped }.apply(others);
         for index in (0..properties.len()).filter(|_| renames) {
             let new_name =
                 self.property_rule(&properties[index].0, event_type).and_then(|rule| rule.new_name.as_deref());

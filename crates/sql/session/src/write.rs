@@ -18,6 +18,7 @@
 //! | `run`, `define`, `insert`, `modify` | name resolution and queries; DDL; `INSERT`; `UPDATE` and `DELETE` |
 //! | `large` | tables whose rows are in the shards |
 //! | `correct` | `UPDATE` and `DELETE` on `events` |
+//! | `replacement`, `origin`, `payload` | an updated event; the values that it copies; edits of its JSON |
 //! | `jobs` | `UPDATE`, `INSERT` and `DELETE` on player state, and the statements about jobs |
 //! | `relations` | schemas, `RENAME`, `CASCADE`, `COMMENT`, and views in a transaction |
 //! | `indexes` | `CREATE INDEX` and `DROP INDEX` on player state and on `events` |
@@ -39,8 +40,11 @@ mod jobs;
 mod large;
 mod memory;
 mod modify;
+mod origin;
+mod payload;
 mod records;
 mod relations;
+mod replacement;
 mod run;
 mod state;
 mod syntax;

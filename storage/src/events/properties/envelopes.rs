@@ -20,13 +20,12 @@ use super::{Property, json_string, members};
 /// The name and the JSON text of a property or of a member.
 type Member<'a> = (Cow<'a, str>, &'a str);
 
-/// Decides which members of envelopes are removed.
+/// Decides which members of envelopes are removed. In the first level the name suffices, and below it the value must be
+/// equal too.
 #[derive(Clone, Copy)]
 pub struct Removal<'r> {
     /// The properties that have been removed from the top level.
     pub properties: &'r [Member<'r>],
-    /// The levels of envelopes in which the name suffices. Below them, the value must be equal too.
-    pub levels_by_name: usize,
 }
 
 impl Removal<'_> {
@@ -34,14 +33,14 @@ impl Removal<'_> {
     pub fn apply<'a>(self, others: Vec<Member<'a>>) -> Vec<(Cow<'a, str>, Cow<'a, str>)> {
         let is_column = |(name, json): &Member<'_>| {
             let is_key = |key: &str| name.strip_suffix(key).is_some_and(|envelope| envelope.ends_with('.'));
-            self.properties.iter().any(|(key, value)| is_key(key) && is_same(json, value))
+            self.properties.iter().any(|(key, value)| is_key(key) && is_same_value(json, value))
         };
         let changed = |json: &'a str| self.within(json, 1).map_or(Cow::Borrowed(json), Cow::Owned);
         others.into_iter().filter(|other| !is_column(other)).map(|(name, json)| (name, changed(json))).collect()
     }
 
     fn removes(self, name: &str, json: &str, level: usize) -> bool {
-        self.properties.iter().any(|(key, value)| key == name && (level <= self.levels_by_name || is_same(json, value)))
+        self.properties.iter().any(|(key, value)| key == name && (level == 1 || is_same_value(json, value)))
     }
 
     /// Returns whether an element of a list is the entry of a removed key.
@@ -95,8 +94,8 @@ fn object(json: &str) -> impl Iterator<Item = Member<'_>> {
     members(if json.starts_with('{') { json } else { "" }).lenient().map_while(Result::ok)
 }
 
-/// Returns whether two values are equal, even if one is written as a string.
-fn is_same(left: &str, right: &str) -> bool {
+/// Returns whether two JSON values are equal, even if one is written as a string.
+pub fn is_same_value(left: &str, right: &str) -> bool {
     let text = |json| Property::parse(json).map(|value| value.text().into_owned());
     left == right || text(left).is_some_and(|left| Some(left) == text(right))
 }
@@ -105,10 +104,10 @@ fn is_same(left: &str, right: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn removed(others: &str, levels_by_name: usize) -> String {
+    fn removed(others: &str) -> String {
         let properties = [("email".into(), r#""a@b""#), ("id".into(), "7")];
         let others = others.replace('\'', "\"");
-        let left = Removal { properties: &properties, levels_by_name }.apply(object(&others).collect());
+        let left = Removal { properties: &properties }.apply(object(&others).collect());
         let left: Vec<String> = left.iter().map(|(name, json)| format!("'{name}':{json}")).collect();
         format!("{{{}}}", left.join(",")).replace('"', "'")
     }
@@ -123,7 +122,7 @@ mod tests {
             (r"{'text':'{\'email\':\'a@b\',\'n\':1}'}", r"{'text':'{\'n\':1}'}"),
             ("{'properties.email':'a@b','n':1}", "{'n':1}"),
         ] {
-            assert_eq!(removed(others, 0), expected);
+            assert_eq!(removed(others), expected);
         }
     }
 
@@ -133,9 +132,8 @@ mod tests {
             "{'a':{ 'b': {'id': 8} },'guild.id':8,'myid':7}",
             "{'text':'{not JSON, email','list':[ {'key':7,'value':7}, [] ]}",
         ] {
-            assert_eq!(removed(others, 1), others);
+            assert_eq!(removed(others), others);
         }
-        assert_eq!(removed("{'a':{'id':8}}", 0), "{'a':{'id':8}}");
-        assert_eq!(removed("{'a':{'id':8}}", 1), "{'a':{}}");
+        assert_eq!(removed("{'a':{'id':8}}"), "{'a':{}}");
     }
 }

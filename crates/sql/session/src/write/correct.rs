@@ -16,9 +16,9 @@ use galoo_proto::{GameId, Seq, access::is_reserved, validate::event_bytes};
 use super::{
     Writer,
     convert::datum,
-    events::EventColumns,
-    insert::{cast, kinds_of},
+    insert::kinds_of,
     memory::Charge,
+    replacement::EventUpdate,
     run::{EVENTS, Found, Run, not_writable, quoted},
     state::{EVENT_BYTES, EVENTS_BYTES_MAX},
     syntax::{Change, Name},
@@ -50,7 +50,7 @@ impl Correction {
         &mut self,
         run: &Run<'_>,
         (batch, kinds): (&RecordBatch, &[Type]),
-        columns: Option<&EventColumns>,
+        columns: Option<&EventUpdate>,
     ) -> Result<(), SqlError> {
         let seqs = cast_array(batch.column(0), &DataType::Int64)?;
         let players = cast_array(batch.column(1), &DataType::Utf8View)?;
@@ -108,7 +108,7 @@ impl Run<'_> {
         &self,
         change: &Change,
         runs: bool,
-    ) -> Result<(String, Option<EventColumns>), SqlError> {
+    ) -> Result<(String, Option<EventUpdate>), SqlError> {
         let verb = if change.assignments.is_empty() { "DELETE" } else { "UPDATE" };
         let Some(filter) = &change.filter else {
             let hint = "add a WHERE clause; to change all events, write WHERE true";
@@ -123,28 +123,17 @@ impl Run<'_> {
                 .with_hint("only event_type and properties can change; insert new events and delete the old ones"));
         }
 
-        let mut names = KEY_COLUMNS.map(str::to_owned).to_vec();
-        if !change.assignments.is_empty() {
-            names.extend(["event_type", "properties"].into_iter().filter(|name| !is_assigned(name)).map(str::to_owned));
-        }
         let alias = quoted(&change.alias);
-        let mut items: Vec<_> = names.iter().map(|name| format!("{alias}.{name}")).collect();
+        let mut items: Vec<_> = KEY_COLUMNS.iter().map(|name| format!("{alias}.{name}")).collect();
         let mut columns = None;
         if !change.assignments.is_empty() {
-            names.extend(change.assignments.iter().map(|(name, _)| name.clone()));
             let schema = self.event_schema().await?;
             if runs {
                 self.writer.state(|state| state.warnings.extend(similar_columns(change, &schema)));
             }
-            let recomputed = (items.len() - 1..).zip(&change.assignments).filter_map(|(position, (name, value))| {
-                value.as_ref()?.to_lowercase().contains(&name.to_lowercase()).then_some(position)
-            });
-            let updated = EventColumns::new(&names[1..], &schema, false, 0)?.for_update(recomputed);
-            for (_, value) in &change.assignments {
-                let kind = updated.kind(items.len() - 1).filter(|_| !runs);
-                items.push(format!("{} AS \"galoo {}\"", cast(value.as_deref().unwrap_or("NULL"), kind), items.len()));
-            }
-            columns = Some(updated);
+            let update = EventUpdate::new(change, &schema, runs)?;
+            items.extend(update.items.iter().enumerate().map(|(at, item)| format!("{item} AS \"galoo {at}\"")));
+            columns = Some(update);
         }
 
         // The schema keeps a query of the `WITH` clause from taking the table's place.
@@ -192,7 +181,7 @@ impl Run<'_> {
             let receipt = backend.correction_receipt(name, correction.earliest_ms).await?;
             self.writer.state(|state| {
                 state.warnings.extend(receipt.into_iter().map(|line| SqlError::new(sqlstate::WARNING, line)));
-                state.warnings.extend(columns.iter().flat_map(EventColumns::warnings));
+                state.warnings.extend(columns.iter().flat_map(EventUpdate::warnings));
                 state.warnings.extend(warnings);
                 state.correction = Some(correction);
             });

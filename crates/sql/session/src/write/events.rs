@@ -1,13 +1,6 @@
 //! Converts rows to events.
 
-use std::{
-    borrow::Cow,
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use datafusion::{
     arrow::datatypes::{Field, Schema, SchemaRef},
@@ -17,12 +10,13 @@ use galoo_import::names::is_text_column;
 use galoo_pgtypes::{Type, Value, Zone, format, sqlstate};
 use galoo_proto::{validate, value::Event};
 use galoo_query::{EVENT_COLUMNS, EventsTable};
-use galoo_storage::properties::{self, ColumnType, Property, Removal};
+use galoo_storage::properties::{self, json_string};
 use serde_json::value::RawValue;
 
 use super::{
     convert::{self, Datum, assign},
     definition::check_distinct,
+    payload::nested_in,
     unsupported,
 };
 use crate::SqlError;
@@ -57,14 +51,6 @@ enum Column {
     Ignored,
 }
 
-/// The state with which an `UPDATE` preserves values that do not fit their columns.
-#[derive(Debug)]
-struct Update {
-    /// The positions of the columns that are computed from their old value. If that does not fit the column, the
-    /// statement sees null, and a null result keeps the value. Each has the number of values that were kept.
-    recomputed: Vec<(usize, AtomicUsize)>,
-}
-
 /// The target columns of an `INSERT INTO events`, `COPY events` or `UPDATE events`.
 #[derive(Debug)]
 pub(super) struct EventColumns {
@@ -75,8 +61,6 @@ pub(super) struct EventColumns {
     pub(super) is_sampled: bool,
     /// The default event time in Unix milliseconds.
     now_ms: i64,
-    /// Set for an `UPDATE`, in which a null property also removes the member of `properties` with its name.
-    update: Option<Update>,
 }
 
 impl EventColumns {
@@ -107,43 +91,7 @@ impl EventColumns {
         let is_mixed =
             |name: &String| schema.field_with_name(name).is_ok_and(|field| field.metadata().contains_key(MIXED));
         let columns = names.iter().map(column).collect::<Result<_, _>>()?;
-        Ok(Self { columns, are_mixed: names.iter().map(is_mixed).collect(), is_sampled: false, now_ms, update: None })
-    }
-
-    /// Returns the columns for an `UPDATE` that computes those at the positions `recomputed` from their old values.
-    pub(super) fn for_update(self, recomputed: impl Iterator<Item = usize>) -> Self {
-        let recomputed = recomputed.map(|position| (position, AtomicUsize::new(0))).collect();
-        Self { update: Some(Update { recomputed }), ..self }
-    }
-
-    /// Returns a warning for each property of which an `UPDATE` has left values unchanged.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = SqlError> {
-        self.update.iter().flat_map(|update| &update.recomputed).filter_map(|(position, unchanged)| {
-            let Column::Property(name, Some(kind)) = &self.columns[*position] else { return None };
-            let unchanged = Some(unchanged.load(Ordering::Relaxed)).filter(|unchanged| *unchanged > 0)?;
-            let message =
-                format!("property \"{name}\" is not {kind} in {unchanged} of the events, which keep their value");
-            Some(SqlError::new(sqlstate::WARNING, message).with_hint(format!("read it with properties ->> '{name}'")))
-        })
-    }
-
-    /// Returns whether an `UPDATE` saw null in a column only because the value in `object` does not fit it.
-    fn keeps_misfit(&self, position: usize, object: &str) -> bool {
-        let mut recomputed = self.update.iter().flat_map(|update| &update.recomputed);
-        let Some((_, unchanged)) = recomputed.find(|(other, _)| *other == position) else { return false };
-        let Column::Property(name, Some(kind)) = &self.columns[position] else { return false };
-        let column_type = match kind {
-            Type::Bool => ColumnType::Bool,
-            Type::Int8 => ColumnType::Int,
-            Type::Numeric => ColumnType::Decimal,
-            Type::Float8 => ColumnType::Float,
-            _ => return false,
-        };
-        let stored = properties::members(object).map_while(Result::ok).find(|(other, _)| other == name);
-        let value = stored.and_then(|(_, json)| Property::parse(json));
-        let is_misfit = value.is_some_and(|value| value != Property::Null && !value.fits(column_type));
-        unchanged.fetch_add(usize::from(is_misfit), Ordering::Relaxed);
-        is_misfit
+        Ok(Self { columns, are_mixed: names.iter().map(is_mixed).collect(), is_sampled: false, now_ms })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -185,6 +133,20 @@ impl EventColumns {
         (if is_time { Value::Timestamp(self.now_ms * 1_000) } else { Value::Null }, Type::Timestamp)
     }
 
+    /// Returns the JSON of a value for the property `name`, which is the column at `position`.
+    pub(super) fn property_json(
+        &self,
+        position: usize,
+        name: &str,
+        datum: Datum<'_>,
+        zone: &Zone,
+    ) -> Result<String, SqlError> {
+        // Other events' odd values must not turn this number into a string.
+        let may_be_number = datum.1.is_number() || (self.is_sampled && datum.1 == Type::AnyAsText);
+        let kind = self.kind(position).filter(|_| !(self.are_mixed[position] && may_be_number));
+        property(datum, kind, name, zone)
+    }
+
     /// Builds and validates an event.
     pub(super) fn event(&self, row: Vec<Datum<'_>>, zone: &Zone) -> Result<Event, SqlError> {
         let null = |column: &str| {
@@ -207,16 +169,9 @@ impl EventColumns {
                     Value::Timestamp(micros) => event_time_ms = micros.div_euclid(1_000),
                     _ => return Err(null("event_time")),
                 },
-                Column::Property(name, _) if datum.0 == Value::Null => {
-                    if self.update.is_some() && !self.keeps_misfit(position, object.as_deref().unwrap_or_default()) {
-                        named.push((name.as_str(), None));
-                    }
-                }
-                Column::Property(name, kind) => {
-                    // Other events' odd values must not turn this number into a string.
-                    let may_be_number = datum.1.is_number() || (self.is_sampled && datum.1 == Type::AnyAsText);
-                    let kind = kind.filter(|_| !(self.are_mixed[position] && may_be_number));
-                    named.push((name.as_str(), Some(property(datum, kind, name, zone)?)));
+                Column::Property(..) if datum.0 == Value::Null => {}
+                Column::Property(name, _) => {
+                    named.push((name.as_str(), self.property_json(position, name, datum, zone)?))
                 }
                 Column::Ignored => {}
             }
@@ -234,19 +189,15 @@ impl EventColumns {
     }
 }
 
-fn invalid_properties(error: &dyn std::fmt::Display) -> SqlError {
+pub(super) fn invalid_properties(error: &dyn std::fmt::Display) -> SqlError {
     SqlError::new(sqlstate::INVALID_TEXT_REPRESENTATION, format!("invalid event properties: {error}"))
 }
 
-fn text(datum: Datum<'_>, zone: &Zone) -> Result<Option<String>, SqlError> {
+pub(super) fn text(datum: Datum<'_>, zone: &Zone) -> Result<Option<String>, SqlError> {
     Ok(match assign(datum, Type::Text, "", zone)? {
         Value::Text(text) => Some(text.into_owned()),
         _ => None,
     })
-}
-
-fn json_string(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
 }
 
 /// Returns the JSON of a property's value. `column` is the type that the property has so far.
@@ -288,15 +239,18 @@ fn json(value: &Value<'_>, kind: Type, zone: &Zone) -> Result<String, SqlError> 
     })
 }
 
-/// Returns the content of a JSON string if it is an object or an array.
-fn nested_in(json: &str) -> Option<String> {
-    let content: String = serde_json::from_str(json).ok()?;
-    (content.starts_with(['{', '[']) && serde_json::from_str::<&RawValue>(&content).is_ok()).then_some(content)
+/// Returns the JSON that replaces `original`. A text column shows a nested or mixed value as its JSON text, and such a
+/// text does not become a string.
+pub(super) fn with_original_kind(json: String, original: Option<&str>) -> String {
+    match original {
+        Some(original) if json_string(original) == json => original.to_owned(),
+        Some(original) if original.starts_with(['{', '[']) => nested_in(&json).unwrap_or(json),
+        _ => json,
+    }
 }
 
-/// Adds named properties, given as JSON, to the object in the `properties` column. They replace its members, and `None`
-/// removes one, together with its copies in envelopes.
-fn merged(object: Option<String>, named: Vec<(&str, Option<String>)>) -> Result<String, SqlError> {
+/// Adds named properties, given as JSON, to the object in the `properties` column. They replace its members.
+fn merged(object: Option<String>, named: Vec<(&str, String)>) -> Result<String, SqlError> {
     if named.is_empty() {
         return Ok(object.unwrap_or_default());
     }
@@ -304,23 +258,10 @@ fn merged(object: Option<String>, named: Vec<(&str, Option<String>)>) -> Result<
     let mut others: BTreeMap<String, &RawValue> =
         serde_json::from_str(object).map_err(|error| invalid_properties(&error))?;
     let mut members = Vec::new();
-    let mut removed = Vec::new();
     for (name, value) in named {
-        let original = others.remove(name).map(RawValue::get);
-        let Some(value) = value else {
-            removed.extend(original.map(|json| (Cow::Borrowed(name), json)));
-            continue;
-        };
-        // A text column shows a nested or mixed value as its JSON text. Such a text does not become a string.
-        let value = match original {
-            Some(original) if json_string(original) == value => original.to_owned(),
-            Some(original) if original.starts_with(['{', '[']) => nested_in(&value).unwrap_or(value),
-            _ => value,
-        };
+        let value = with_original_kind(value, others.remove(name).map(RawValue::get));
         members.push(format!("{}:{value}", json_string(name)));
     }
-    let others = others.into_iter().map(|(name, value)| (Cow::Owned(name), value.get())).collect();
-    let others = Removal { properties: &removed, levels_by_name: 0 }.apply(others);
-    members.extend(others.iter().map(|(name, json)| format!("{}:{json}", json_string(name))));
+    members.extend(others.iter().map(|(name, json)| format!("{}:{}", json_string(name), json.get())));
     Ok(format!("{{{}}}", members.join(",")))
 }
