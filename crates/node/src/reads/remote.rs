@@ -59,7 +59,7 @@ pub struct ServedSnapshots {
 #[derive(Clone)]
 struct ServedSnapshot {
     reader: Arc<dyn Reader>,
-    /// The time at which it was opened, which decides for all its reads which cells have expired.
+    /// The time at which it was opened, which decides which cells have expired unless the reader sends its own.
     now: Hlc,
 }
 

@@ -58,8 +58,8 @@ impl RowSnapshot {
         self.0.iter().all(|view| view.remote_location().is_none())
     }
 
-    /// Returns the cluster time of the snapshot in Unix milliseconds. No visible cell expires at an earlier time than
-    /// that of its own shard, which is at most this.
+    /// Returns the cluster time of the snapshot in Unix milliseconds. No visible cell expires earlier, unless the
+    /// timestamps of another shard are in the future.
     pub fn now_ms(&self) -> u64 {
         self.0.iter().map(|view| view.read_time().millis()).max().unwrap_or(0)
     }
@@ -161,7 +161,8 @@ impl Reads {
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {
             let open = || async { Ok(self.open_views(game, Some(&tokens), &BTreeMap::new()).await?.views) };
-            let rows = RowSnapshot(self.after_first_locks(game, Some(&tokens), open).await?);
+            let views = self.after_first_locks(game, Some(&tokens), open).await?;
+            let rows = RowSnapshot(self.at_common_read_time(views));
             if consistency == RowConsistency::PerRow || players.len() <= 1 {
                 return Ok(rows);
             }

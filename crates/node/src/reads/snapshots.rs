@@ -68,7 +68,7 @@ pub(super) async fn unresolved_in(views: &[View]) -> Result<Option<Vec<(Lock, Co
 
 impl Reads {
     /// Returns views of all shards of a game that show one instant between the call and its return. They contain
-    /// each transaction completely or not at all.
+    /// each transaction completely or not at all, and decide by one time which cells have expired.
     pub async fn game_snapshot(self: &Arc<Self>, game: &str) -> Result<Vec<View>, NodeError> {
         self.snapshot_of(game, Content::All, Staleness::default()).await
     }
@@ -82,12 +82,14 @@ impl Reads {
     ) -> Result<Vec<View>, NodeError> {
         // The read must have time to finish before the snapshot expires.
         staleness.age_max = staleness.age_max.min(self.local.config().read_age_max / 2);
-        self.open_snapshot(game, None, content, staleness).await
+        let views = self.open_snapshot(game, None, content, staleness).await?;
+        Ok(self.at_common_read_time(views))
     }
 
     /// Like [`Self::game_snapshot`], for the state of the shards that own `tokens`.
     pub(crate) async fn state_snapshot(self: &Arc<Self>, game: &str, tokens: &[Token]) -> Result<Vec<View>, NodeError> {
-        self.open_snapshot(game, Some(tokens), Content::State, Staleness::default()).await
+        let views = self.open_snapshot(game, Some(tokens), Content::State, Staleness::default()).await?;
+        Ok(self.at_common_read_time(views))
     }
 
     async fn open_snapshot(

@@ -146,6 +146,20 @@ impl Reads {
         view.with_indexes(self.indexes.clone()).at(self.clock.now())
     }
 
+    /// Returns the time by which a read of several shards decides which cells have expired, given their own read times.
+    ///
+    /// It is the latest of them, because a shard cannot be read before its last command, which may have removed expired
+    /// cells. A time in the future is ignored, so that a clock that was once ahead expires no cells of other shards.
+    pub(crate) fn common_read_time(&self, times: impl Iterator<Item = Hlc>) -> Hlc {
+        times.fold(Hlc(0), |latest, time| if time > latest && !self.clock.is_future(time) { time } else { latest })
+    }
+
+    /// Moves views to their [common read time](Self::common_read_time).
+    pub(super) fn at_common_read_time(&self, views: Vec<View>) -> Vec<View> {
+        let time = self.common_read_time(views.iter().map(View::read_time));
+        views.into_iter().map(|view| if view.read_time() < time { view.at(time) } else { view }).collect()
+    }
+
     /// Returns another node that has all of `shards` and responds.
     fn find_peer_with_shards(&self, shards: &[ShardId]) -> Option<Arc<Peer>> {
         let holders: Vec<_> = shards.iter().map(|shard| self.local.voters(GroupId(shard.0))).collect();

@@ -3,6 +3,9 @@
 //! Each shard is read on a node that has it, and then read again. If none of the selected cells changed in between, the
 //! result was the state at the moment between the two rounds. Writes to other players therefore neither disturb the
 //! read nor wait for it. Only if the selected cells keep changing does it take a snapshot, like a SQL query.
+//!
+//! Each shard decides by its own time which cells have expired. A round therefore counts only if all its cells are
+//! still live at the latest of those times.
 
 use std::sync::Arc;
 
@@ -45,6 +48,8 @@ struct ReadRound {
     players: Vec<PlayerCells>,
     /// The change token of each shard, in token order.
     changes: Vec<(ShardId, u64)>,
+    /// Whether a cell has expired by the read time of another shard.
+    has_expired_cells: bool,
 }
 
 impl Service {
@@ -57,14 +62,16 @@ impl Service {
             && !context.is_forwarded
             && node.reads().forward_target_of(&of_each.game, player).await?.is_none()
         {
-            return Ok(GetManyResponse {
-                players: vec![node.reads().get_only(of_each, player).await?],
-                change_token: 0,
-            });
+            return Ok(client_response(vec![node.reads().get_only(of_each, player).await?]));
         }
         // Boxed, so that the read of one player has a small future.
         Box::pin(get_in_rounds(node, context, &request, of_each)).await
     }
+}
+
+/// Returns a response without the fields that only nodes use.
+fn client_response(players: Vec<PlayerCells>) -> GetManyResponse {
+    GetManyResponse { players, ..GetManyResponse::default() }
 }
 
 async fn get_in_rounds(
@@ -88,15 +95,15 @@ async fn get_in_rounds(
     for _ in 0..ROUNDS_MAX {
         let round = read_round(node, of_each, &request.player_ids).await?;
         let is_verified = round.changes.iter().all(|(_, token)| *token != UNVERIFIABLE)
-            && (round.changes.len() <= 1 || previous.as_ref() == Some(&round));
+            && (round.changes.len() <= 1 || (previous.as_ref() == Some(&round) && !round.has_expired_cells));
         if is_closed || is_verified {
-            return Ok(GetManyResponse { players: round.players, change_token: 0 });
+            return Ok(client_response(round.players));
         }
         previous = Some(round);
     }
     let tokens: Vec<Token> = request.player_ids.iter().map(|player| Token::of(player)).collect();
     let views = node.reads().state_snapshot(&of_each.game, &tokens).await?;
-    Ok(GetManyResponse { change_token: 0, ..read_views(views, of_each.clone(), request.player_ids.clone()).await? })
+    Ok(client_response(read_views(views, of_each.clone(), request.player_ids.clone()).await?.players))
 }
 
 /// Reads each shard's players, on this node or on one that has the shard.
@@ -116,16 +123,23 @@ async fn read_round(node: &Arc<Node>, of_each: &GetRequest, player_ids: &[String
         }
         Ok((shard, indexes, response))
     });
-    let mut round = ReadRound { players: vec![PlayerCells::default(); player_ids.len()], changes: Vec::new() };
+    let mut players = vec![PlayerCells::default(); player_ids.len()];
+    let mut changes = Vec::new();
+    let mut read_times = Vec::new();
     let mut results = stream::iter(reads).buffered(SHARDS_READ_MAX);
     let mut bytes = 0;
     while let Some((shard, indexes, response)) = results.try_next().await? {
         bytes += response.players.iter().map(Message::encoded_len).sum::<usize>();
         check_response_size(bytes)?;
-        round.changes.push((shard, response.change_token));
-        indexes.into_iter().zip(response.players).for_each(|(index, player)| round.players[index] = player);
+        changes.push((shard, response.change_token));
+        read_times.push(Hlc(response.read_hlc));
+        indexes.into_iter().zip(response.players).for_each(|(index, player)| players[index] = player);
     }
-    Ok(round)
+
+    let now_ms = node.reads().common_read_time(read_times.into_iter()).millis();
+    let has_expired_cells =
+        players.iter().flat_map(|player| &player.cells).any(|cell| (1..=now_ms).contains(&cell.expires_ms));
+    Ok(ReadRound { players, changes, has_expired_cells })
 }
 
 /// Reads the players from `views`, which must own them all.
@@ -168,7 +182,8 @@ async fn read_views(
             }
             _ => UNVERIFIABLE,
         };
-        Ok(GetManyResponse { players, change_token })
+        let read_hlc = views.iter().map(|view| view.read_time().0).max().unwrap_or(0);
+        Ok(GetManyResponse { players, change_token, read_hlc })
     });
     read.await?
 }

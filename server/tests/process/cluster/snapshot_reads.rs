@@ -7,13 +7,14 @@ use std::{
     fs,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use galoo_client::Client;
 use galoo_harness::tier;
 use galoo_proto::{
-    data::{GetManyRequest, GetRequest, MutateRequest, ScanGameRequest},
-    value::{Event, Mutation, Value, mutation::Change, value::Kind},
+    data::{ExportStateRequest, GetManyRequest, GetRequest, MutateRequest, ScanGameRequest, TransactRequest},
+    value::{Event, Mutation, PlayerWrite, Value, mutation::Change, value::Kind},
 };
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 use tokio_stream::StreamExt;
@@ -57,9 +58,9 @@ fn write_until(addrs: &str, ended: &AtomicBool, written: &AtomicU64) {
 }
 
 /// Creates the game, and runs `read` while the numbers are written. Its argument counts the acknowledged writes.
-fn while_writing(nodes: &Nodes, read: impl FnOnce(&AtomicU64)) {
+fn while_writing(nodes: &Nodes, replicas: &str, read: impl FnOnce(&AtomicU64)) {
     let addrs = nodes.addresses();
-    galoo(&["game", "create", "g", "--shards", "6", "--groups", "6", "--replicas", "3", "--addr", &addrs])
+    galoo(&["game", "create", "g", "--shards", "6", "--groups", "6", "--replicas", replicas, "--addr", &addrs])
         .expect("created");
     let (ended, written) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
@@ -115,9 +116,9 @@ fn assert_no_gap(description: &str, mut numbers: Vec<u64>) {
     assert!(!numbers.is_empty() && gap.is_none(), "{description} has a gap at {gap:?}");
 }
 
-fn get_many(client: &Client) -> Vec<u64> {
+fn get_many(client: &Client, qualifier: &str) -> Vec<u64> {
     let of_each =
-        Some(GetRequest { game: "g".into(), family: "s".into(), qualifier: "n".into(), ..Default::default() });
+        Some(GetRequest { game: "g".into(), family: "s".into(), qualifier: qualifier.into(), ..Default::default() });
     let request = GetManyRequest { of_each, player_ids: (0..PLAYERS).map(|player| format!("p{player}")).collect() };
     let players = done(async { Ok(client.get_many(request).await?) });
     let number = |value: Option<Value>| match value.and_then(|value| value.kind) {
@@ -154,7 +155,7 @@ fn skewed_nodes() -> Nodes {
 #[test]
 fn queries_and_scans_see_one_instant() {
     let nodes = skewed_nodes();
-    while_writing(&nodes, |written| {
+    while_writing(&nodes, "3", |written| {
         let sessions = [0, 1, 2].map(|node| Session::open(&nodes, node));
         sessions[0].query(
             "create rollup daily as select time_bucket('1 day', event_time) as day, count(*) as events from events \
@@ -169,9 +170,62 @@ fn queries_and_scans_see_one_instant() {
                 "select (select sum(events) from daily), (select max(n) + 1 from events), \
                  (select max(cast(value as bigint)) + 1 from state)",
             );
-            assert_no_gap("GetMany", get_many(client));
+            assert_no_gap("GetMany", get_many(client, "n"));
             assert_no_gap("ScanGame", scan_game(client));
         }
+    });
+}
+
+/// Gives every player the cell `s:boost`. All of them expire at the same time, in two seconds.
+fn put_boosts(client: &Client) {
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as u64;
+    let boost = Mutation {
+        family: "s".into(),
+        qualifier: "boost".into(),
+        change: Some(Change::Put(Value { kind: Some(Kind::Int(1)) })),
+        expires_at_ms: Some(now_ms + 2_000),
+        ..Default::default()
+    };
+    let write =
+        |player| PlayerWrite { player_id: format!("p{player}"), mutations: vec![boost.clone()], ..Default::default() };
+    let request = TransactRequest { game: "g".into(), writes: (0..PLAYERS).map(write).collect(), ..Default::default() };
+    done(async { Ok(client.transact(request).await?) }).expect("is not rejected");
+}
+
+fn exported_boosts(client: &Client) -> u64 {
+    done(async {
+        let request = ExportStateRequest { game: "g".into(), families: Vec::new() };
+        let mut pages = Box::pin(client.export_state(request).await?);
+        let mut count = 0;
+        while let Some(page) = pages.next().await {
+            count += page?.rows.iter().flat_map(|row| &row.cells).filter(|cell| cell.qualifier == "boost").count();
+        }
+        Ok(count as u64)
+    })
+}
+
+/// Each shard is on one node, so for half a second the cells have expired by the clocks of only some shards.
+#[test]
+fn cells_with_one_expiry_time_expire_together() {
+    let nodes = skewed_nodes();
+    while_writing(&nodes, "1", |_| {
+        let sessions = [0, 1, 2].map(|node| Session::open(&nodes, node));
+        let clients = [0, 1, 2].map(|node| done(async { Ok(Client::connect(&nodes.grpc(node)).await?) }));
+        put_boosts(&clients[0]);
+        wait_until("the cells have expired", || {
+            let mut live = 0;
+            for (node, (session, client)) in sessions.iter().zip(&clients).enumerate() {
+                for (read, count) in [
+                    ("SQL", session.equal("select count(*) from state where qualifier = 'boost'")),
+                    ("GetMany", get_many(client, "boost").len() as u64),
+                    ("ExportState", exported_boosts(client)),
+                ] {
+                    assert!(count == 0 || count == PLAYERS, "{read} on node {node} found {count} of {PLAYERS} cells");
+                    live += count;
+                }
+            }
+            (live == 0).then_some(())
+        });
     });
 }
 
@@ -179,7 +233,7 @@ fn queries_and_scans_see_one_instant() {
 #[ignore = "full tier: slow"]
 fn exports_see_one_instant_and_the_past_is_repeatable() {
     let nodes = skewed_nodes();
-    while_writing(&nodes, |written| {
+    while_writing(&nodes, "3", |written| {
         for round in 0..tier::pick(3, 30) {
             let (node, acknowledged) = (round % 3, written.load(Ordering::Relaxed));
             let session = Session::open(&nodes, node);
@@ -243,7 +297,7 @@ fn repeatable_read_holds_one_snapshot_and_rollback_warns_of_ddl() {
 fn queries_succeed_while_replicas_move() {
     let mut nodes = Nodes::with_config(5, CONFIG);
     done(nodes.form());
-    while_writing(&nodes, |_| {
+    while_writing(&nodes, "3", |_| {
         let (addr, moved) = (nodes.grpc(0), AtomicBool::new(false));
         thread::scope(|scope| {
             let _stop = StopOnDrop(&moved);

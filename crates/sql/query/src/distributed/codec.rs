@@ -8,7 +8,7 @@ use datafusion::{
     physical_plan::ExecutionPlan,
 };
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
-use galoo_proto::{Keyspace, peer::TableScan};
+use galoo_proto::{Hlc, Keyspace, peer::TableScan};
 use galoo_storage::view::View;
 use prost::Message;
 
@@ -41,7 +41,10 @@ impl PhysicalExtensionCodec for ScanCodec {
         let scan = TableScan::decode(bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
         let table = scan.table.ok_or_else(|| DataFusionError::Plan("the scan names no table".to_owned()))?;
         let keyspaces: Vec<_> = scan.keyspaces.iter().copied().map(Keyspace).collect();
-        let views = self.0.served(scan.cut, &keyspaces).map_err(external)?;
+        let mut views = self.0.served(scan.cut, &keyspaces).map_err(external)?;
+        if let Some(read_hlc) = scan.read_hlc {
+            views = views.into_iter().map(|view| view.at(Hlc(read_hlc))).collect();
+        }
         let partitions = scan.partitions.min(PARTITIONS_MAX) as usize;
         let rows_max = scan.rows_max.and_then(|rows| usize::try_from(rows).ok());
         Ok(Arc::new(scan::read(&Arc::new(table), &views.into(), partitions, rows_max)?))
@@ -67,6 +70,8 @@ impl PhysicalExtensionCodec for ScanCodec {
             keyspaces: remote_location.iter().map(|shard| shard.keyspace.0).collect(),
             partitions: u32::try_from(shards.partitions).unwrap_or(PARTITIONS_MAX),
             rows_max: table.fetch().map(|rows| rows as u64),
+            // A shard with a later read time has it from its own timestamps, which the other node sees too.
+            read_hlc: shards.views.iter().map(|view| view.read_time().0).min(),
             table: Some(shards.table.as_ref().clone()),
         };
         scan.encode(bytes).map_err(|error| DataFusionError::External(Box::new(error)))
