@@ -97,7 +97,7 @@ pub struct Config {
     pub iceberg_dir: Option<String>,
     /// Retention waits for an Iceberg table for at most this long after its last publication. Zero disables waiting.
     pub iceberg_hold_max: Duration,
-    /// The lowest CPU limit that slow writes can impose on long queries, in percent of the node's CPUs.
+    /// The lowest CPU limit of long queries, in percent of the node's CPUs.
     pub query_cpu_percent_min: u32,
     /// Long queries are throttled while the p99 write latency exceeds this.
     pub write_p99_target: Duration,

@@ -77,7 +77,7 @@ pub struct LocalNode {
     runtime: Handle,
     supervisor: Supervisor,
     throttle: Arc<Throttle>,
-    query_limit: QueryLimit,
+    query_limit: Arc<QueryLimit>,
     disk: Arc<Disk>,
     memory_budget: MemoryBudget,
     watchdog: Arc<Watchdog>,
@@ -134,7 +134,7 @@ impl LocalNode {
     }
 
     /// Returns the controller of the CPU share of long queries.
-    pub(crate) fn query_limit(&self) -> &QueryLimit {
+    pub(crate) fn query_limit(&self) -> &Arc<QueryLimit> {
         &self.query_limit
     }
 
@@ -242,6 +242,11 @@ impl LocalNode {
     /// Returns the percentage of the node's CPUs that long queries may use together. 100 means no limit.
     pub fn query_cpu_percent(&self) -> u32 {
         self.query_limit.percent()
+    }
+
+    /// Returns the percentage of the time for which a job may work. It is below 100 while writes are slow.
+    pub fn job_time_percent(&self) -> u32 {
+        self.query_limit.percent_for_writes()
     }
 
     /// Returns this node's current shard maps.

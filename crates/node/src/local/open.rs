@@ -91,7 +91,8 @@ impl LocalNode {
         transport.found(found);
 
         let throttle = Arc::new(Throttle::new(config.background_bytes_per_second));
-        let query_limit = QueryLimit::new(config.query_cpu_percent_min, config.write_p99_target);
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let query_limit = Arc::new(QueryLimit::new(config.query_cpu_percent_min, config.write_p99_target, cpus));
         let timing = Timing { seed: rand::random(), epoch: rand::random(), ..Timing::default() };
         let (moves, state_events) = mpsc::unbounded_channel();
         let store = Store {

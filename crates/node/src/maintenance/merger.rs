@@ -32,7 +32,7 @@ use tracing::{debug, warn};
 use super::indexer;
 use crate::{
     Consumer, blocking,
-    runtime::{components, throttle::ThrottledWorker},
+    runtime::{components, query_limit::sleep_unreserved, throttle::ThrottledWorker},
 };
 
 components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
@@ -380,7 +380,7 @@ impl MergeContext<'_> {
             let mark = engine.snapshot_mark();
             let deadline = Instant::now() + SNAPSHOT_WAIT_MAX;
             while engine.has_snapshot_before(mark) && Instant::now() < deadline {
-                std::thread::sleep(Duration::from_millis(10));
+                sleep_unreserved(Duration::from_millis(10));
             }
             let rows = key::keyspace_range(keyspace);
             let families = [Family::Cells, Family::History, Family::Producers];

@@ -16,6 +16,7 @@ use tokio::{
 };
 use tracing::error;
 
+use super::query_limit::Reservation;
 use crate::NodeError;
 
 /// Spawns tasks without which the node must not keep running.
@@ -72,6 +73,12 @@ fn report_panic(task: &'static str, panic: &(dyn Any + Send)) {
 pub fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, NodeError>> + Send + Unpin {
+    // Reserve before the thread starts, because a thread of low priority may not get that far otherwise.
+    let reservation = Reservation::of_current_task();
+    let work = move || {
+        let _entered = reservation.map(Reservation::enter);
+        work()
+    };
     tokio::task::spawn_blocking(work).map_err(NodeError::from)
 }
 

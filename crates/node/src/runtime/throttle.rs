@@ -22,7 +22,6 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    thread,
     time::{Duration, Instant},
 };
 
@@ -30,7 +29,7 @@ use galoo_storage::{scan::Step, view::CancelCheck};
 use tokio::sync::watch;
 
 use self::latencies::Latencies;
-use crate::runtime::components;
+use crate::runtime::{components, query_limit::sleep_unreserved};
 
 components!(local: LocalNode);
 
@@ -181,7 +180,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         let p99 = throttle.writes.take_p99();
         let bytes_per_second = throttle.set_rate(rate.next(p99));
         node.local.query_limit().update(p99);
-        metrics::gauge!("galoo_query_cpu_limit_percent").set(node.local.query_limit().percent());
+        metrics::gauge!("galoo_query_cpu_limit_percent").set(node.local.query_limit().percent_for_writes());
         metrics::gauge!("galoo_write_p99_seconds").set(p99.unwrap_or_default().as_secs_f64());
         metrics::gauge!("galoo_background_limit_bytes_per_second").set(bytes_per_second as f64);
     }
@@ -277,7 +276,7 @@ impl ThrottledWorker {
                 self.begin();
                 return Step::Continue;
             }
-            thread::sleep(left.min(SLEEP_MAX));
+            sleep_unreserved(left.min(SLEEP_MAX));
         }
         Step::Cancel
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 
 use super::{driver, gauges, throttle};
@@ -51,6 +51,13 @@ impl Workers {
                 supervisor.spawn_on(stringify!($worker), $runtime, task)
             }};
         }
+        macro_rules! start_with_reservation {
+            ($worker:ident) => {{
+                let task = $worker::run($worker::Components::of(node), stopped.clone()).boxed();
+                let task = node.local().query_limit().clone().reserve_for(task);
+                supervisor.spawn_on(stringify!($worker), low_priority, task)
+            }};
+        }
         macro_rules! drive {
             ($($worker:ident),+) => {$(
                 let task = driver::run(driver::Components::of(node), $worker::Components::of(node), stopped.clone());
@@ -74,15 +81,16 @@ impl Workers {
         supervisor.spawn("replace_former_node", rejoin::replace_former_node(rejoin::Components::of(node)));
 
         Self(vec![
+            // These two mostly wait for the object store, so they reserve no CPU.
             start!(low_priority, cold_sweeper),
-            start!(low_priority, compactor),
-            start!(low_priority, divergence),
-            start!(low_priority, indexer),
-            start!(low_priority, materializer),
-            start!(low_priority, merger),
             start!(low_priority, offloader),
-            start!(low_priority, row_merger),
-            start!(low_priority, scrubber),
+            start_with_reservation!(compactor),
+            start_with_reservation!(divergence),
+            start_with_reservation!(indexer),
+            start_with_reservation!(materializer),
+            start_with_reservation!(merger),
+            start_with_reservation!(row_merger),
+            start_with_reservation!(scrubber),
             start!(current, balancer),
             start!(current, rejoin),
             start!(current, repair),

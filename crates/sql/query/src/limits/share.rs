@@ -1,4 +1,4 @@
-//! Limits the CPU time of long queries while the node reports that writes are slow.
+//! Limits the CPU time of long queries while writes are slow or background work needs the CPUs.
 //!
 //! A low thread priority does not protect writes: the kernel lets any thread finish its time slice, and a virtual disk
 //! needs CPU time too. Queries therefore sleep. Their CPU time is charged piece by piece (one poll of a future, one

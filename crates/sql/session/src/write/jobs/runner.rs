@@ -170,7 +170,7 @@ impl Runner<'_> {
             }
 
             if next.is_some() {
-                sleep(pause(began.elapsed(), rows, rate, self.node.local().query_cpu_percent())).await;
+                sleep(pause(began.elapsed(), rows, rate, self.node.local().job_time_percent())).await;
             }
         }
         Ok(is_complete)
