@@ -39,7 +39,7 @@ fn a_rule_that_blocks_a_player_blocks_the_aliases() {
 
 #[test]
 #[ignore = "full tier: slow"]
-fn sinks_and_iceberg_tables_receive_a_moved_event_once() {
+fn sinks_receive_a_moved_event_once() {
     run_aliases("delivery");
 }
 
@@ -69,6 +69,36 @@ fn updates_and_aliases_keep_the_order_of_events_with_equal_times() {
 #[ignore = "full tier: a dead node and a restore"]
 fn tie_keys_and_removed_aliases_survive_a_split_a_dead_node_and_a_restore() {
     run_aliases("rewrites_under_faults");
+}
+
+fn run_published(scenario: &str) {
+    run_script("repair/published.py", "import psycopg, pyarrow, pyiceberg", &[scenario]);
+}
+
+#[test]
+fn iceberg_tables_follow_corrections_erasures_and_undone_imports() {
+    run_published("corrections");
+}
+
+#[test]
+fn iceberg_tables_follow_aliases_and_their_removal() {
+    run_published("aliases");
+}
+
+#[test]
+fn iceberg_tables_of_an_earlier_release_catch_up_with_removals() {
+    run_published("earlier_release");
+}
+
+#[test]
+fn iceberg_tables_keep_expired_events_unless_their_player_is_erased() {
+    run_published("retention");
+}
+
+#[test]
+#[ignore = "full tier: a dead node"]
+fn iceberg_tables_follow_removals_across_splits_and_a_dead_node() {
+    run_published("faults");
 }
 
 #[test]

@@ -119,15 +119,12 @@ def merging(binary):
 
 
 def delivery(binary):
-    """A sink and an Iceberg table receive each event once, whether they read it before or after its move."""
+    """A sink that starts after the moves receives each event once, under the id that it was sent with."""
     with filled(binary, 1) as (cluster, session):
-        publish = "COPY events TO '{}' (FORMAT iceberg)"
-        session.check((publish.format("early"), f"COPY {3 * PLAYERS}"))
         for number in range(PLAYERS):
             alias(cluster.nodes[0], number)
         session.check((LATE.format("device0"), "INSERT 0 1"))
         wait_until(lambda: session.run("SELECT count(DISTINCT player_id) FROM events") == [(PLAYERS,)], "the move")
-        session.check((publish.format("early"), "COPY 1"), (publish.format("late"), f"COPY {3 * PLAYERS + 1}"))
 
         session.check(
             (

@@ -2,8 +2,8 @@
 //!
 //! The shard of an alias deduplicates and stores its events as usual. A transaction then *moves* them: it stores a
 //! *copy* of each under the player, and marks the *original*. Both stay stored, and a view shows one of them
-//! ([`Attribution`]). Queries see the copies, so a player still belongs to one shard. Readers that follow the sequence
-//! numbers see the originals, so they receive each event once, however far they lag.
+//! ([`Attribution`]). Queries and Iceberg tables see the copies, so a player still belongs to one shard. Subscriptions
+//! and sinks see the originals, so they receive each event once, however far they lag.
 //!
 //! There are no chains: an alias has no aliases, and a player with aliases cannot become one.
 //!

@@ -170,7 +170,7 @@ impl Erasures {
     }
 
     /// Returns whether an event is hidden.
-    pub(crate) fn hide(&self, player: &str, seq: Seq, time_ms: i64) -> bool {
+    pub fn hide(&self, player: &str, seq: Seq, time_ms: i64) -> bool {
         (seq.0 <= self.through && self.players.get(player).is_some_and(|player| player.hides(seq, time_ms)))
             || self.hides_seq(seq)
     }

@@ -1,9 +1,9 @@
-//! The progress of the Iceberg tables that a game is published to. Retention waits for it.
+//! The progress of the Iceberg tables that a game is published to. Retention and erasures wait for it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use galoo_proto::{
-    GameId,
+    ClusterVersion, GameId,
     meta::{GameRecord, PublishedRange, PublishedTable, RecordPublication, meta_command::Body},
 };
 
@@ -20,29 +20,40 @@ pub(crate) fn age(table: &PublishedTable, now_ms: u64) -> Duration {
 impl Catalog {
     /// Records which events of a game the Iceberg table at `location` has, so that retention waits for the others.
     ///
-    /// `seqs` maps the first token of each range to its last published sequence number. Only a publication that
-    /// `succeeded` restarts the table's hold limit.
+    /// `seqs` maps the first token of each range to its last published sequence number. A publication that
+    /// succeeded passes the time at which it began as `started_ms`, which restarts the table's hold limit. `removed_ms`
+    /// is the time of the game's last removal of events.
     pub async fn record_publication(
         self: &Arc<Self>,
         game: GameId,
         location: &str,
         seqs: &BTreeMap<u64, u64>,
-        succeeded: bool,
+        started_ms: Option<u64>,
+        removed_ms: u64,
     ) -> Result<(), NodeError> {
         let Some(game) = self.game_with_holds(game) else { return Ok(()) };
         let (location, now_ms) = (location.trim_end_matches('/').to_owned(), self.clock.cluster_time_ms());
         let ranges: Vec<_> = seqs.iter().map(|(&start, &seq)| PublishedRange { start, seq }).collect();
         let published = game.published_tables.iter().find(|published| published.location == location);
         let renew_after = self.local.config().iceberg_hold_max / RENEWAL_DIVISOR;
-        if published
-            .is_some_and(|published| published.ranges == ranges && (!succeeded || age(published, now_ms) < renew_after))
-        {
+        let is_recent = |table: &PublishedTable| age(table, now_ms) < renew_after && table.published_ms > removed_ms;
+        if published.is_some_and(|table| table.ranges == ranges && (started_ms.is_none() || is_recent(table))) {
             return Ok(());
         }
-        let published_ms = published.filter(|_| !succeeded).map_or(now_ms, |published| published.published_ms);
+        let published_ms = started_ms.or(published.map(|table| table.published_ms)).unwrap_or(now_ms);
         let table = Some(PublishedTable { location, ranges, published_ms });
         let record = RecordPublication { game: game.id, table, if_absent: false };
         self.dispatcher.propose_meta(Body::RecordPublication(record)).await.map(drop)
+    }
+
+    /// Returns the time before which each table that holds a game's retention has seen the removals of events, in Unix
+    /// milliseconds, or `None` if no table waits for removals.
+    pub(crate) fn removals_published_ms(&self, game: GameId) -> Option<u64> {
+        let game = self.game_with_holds(game).filter(|_| self.local.cluster_version() >= ClusterVersion::V5)?;
+        let now_ms = self.clock.cluster_time_ms();
+        let hold_max = self.local.config().iceberg_hold_max;
+        let holding = game.published_tables.iter().filter(|table| age(table, now_ms) < hold_max);
+        holding.filter(|table| !table.ranges.is_empty()).map(|table| table.published_ms).min()
     }
 
     /// Returns a game's record, or `None` if the game is unknown or holds are disabled.

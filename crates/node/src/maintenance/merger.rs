@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures::{FutureExt, StreamExt};
-use galoo_proto::{Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
+use galoo_proto::{GameId, Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
 use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
@@ -29,13 +29,13 @@ use galoo_storage::{
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use super::indexer;
+use super::{indexer, purges::is_crowded};
 use crate::{
     Consumer, blocking,
     runtime::{components, query_limit::sleep_unreserved, throttle::ThrottledWorker},
 };
 
-components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
+components!(local: LocalNode, reads: Reads, catalog: Catalog, maintenance: Maintenance);
 
 /// Pause after a round over the shards that merged nothing.
 const ROUND: Duration = Duration::from_secs(1);
@@ -232,8 +232,11 @@ impl MergeContext<'_> {
         if self.checks_erasures && !hides_nothing {
             self.complete_deletions(view.clone()).await?;
         }
-        if self.checks_erasures && view.erasures()?.players().any(|(_, at)| at <= due) {
-            return self.clean(view, due, shard_state).await.map(|()| None);
+        if self.checks_erasures && !view.erasures()?.is_empty() {
+            let due = due.min(self.published_erasures(&view)?);
+            if view.erasures()?.players().any(|(_, at)| at <= due) {
+                return self.clean(view, due, shard_state).await.map(|()| None);
+            }
         }
         let last = view.state().last_seq;
         if shard_state.last != last {
@@ -248,6 +251,18 @@ impl MergeContext<'_> {
             && (is_quiescent || !can_merge)
             && shard_state.removed_columns.1.is_none();
         Ok(merged)
+    }
+
+    /// Returns the time up to which the game's Iceberg tables no longer need the shard's erasure entries.
+    ///
+    /// A publisher finds an erased player's expired events only through the entry. It is not worth rejected erasures.
+    fn published_erasures(&self, view: &View) -> galoo_storage::Result<Hlc> {
+        let erasures = view.erasures()?;
+        if view.state().events_from_ms == 0 || is_crowded(&erasures) {
+            return Ok(view.erased());
+        }
+        let published_ms = self.node.catalog.removals_published_ms(GameId(view.state().game));
+        Ok(published_ms.map_or(view.erased(), Hlc::from_millis))
     }
 
     /// Drops the entries of the deletions whose events have left all files.

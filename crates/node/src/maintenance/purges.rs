@@ -13,12 +13,21 @@ use galoo_proto::{
     Hlc, ShardId,
     limits::{ERASURE_TIMES_MAX, ERASURES_MAX},
 };
-use galoo_storage::view::{Source, View};
+use galoo_storage::{
+    erasure::Erasures,
+    view::{Source, View},
+};
 
 /// The minimum time between the starts of two purges of a shard.
 const INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// A shard with smaller segments does not wait, because its purge costs little.
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
+
+/// Returns whether a shard's pending erasures approach one of the limits at which a node rejects further ones.
+pub(super) fn is_crowded(erasures: &Erasures) -> bool {
+    erasures.len() >= ERASURES_MAX / 4
+        || erasures.players().any(|(player, _)| erasures.times(player) >= ERASURE_TIMES_MAX / 4)
+}
 
 /// The start of each shard's latest purge, and the time of the last change that it removes.
 #[derive(Debug, Default)]
@@ -42,11 +51,7 @@ impl Purges {
         }
         let file_bytes = |source: &Source| if let Source::Segment(segment) = source { segment.file_bytes } else { 0 };
         let is_small = view.sources()?.iter().map(file_bytes).sum::<u64>() < SEGMENT_BYTES_MIN;
-
-        // A node rejects erasures at either limit.
-        let is_crowded = erasures.len() >= ERASURES_MAX / 4
-            || erasures.players().any(|(player, _)| erasures.times(player) >= ERASURE_TIMES_MAX / 4);
-        Ok(self.advance(view.shard(), view.last_hidden(), is_small || is_crowded, Instant::now()))
+        Ok(self.advance(view.shard(), view.last_hidden(), is_small || is_crowded(&erasures), Instant::now()))
     }
 
     fn advance(&self, shard: ShardId, last_hidden: Hlc, is_urgent: bool, now: Instant) -> Hlc {

@@ -3,6 +3,9 @@
 //! A publisher records each table's progress in the meta group. A shard's leader advances the retention cutoff only up
 //! to the oldest event that one of the game's tables lacks. A table stops holding retention when it has not been
 //! published for `iceberg.hold_ms_max`, so an abandoned table cannot fill the disk.
+//!
+//! After a removal of events, the cutoff also waits for each table's next publication, because a publisher cannot
+//! distinguish a removed event before the cutoff from an expired one.
 
 use std::{
     collections::HashMap,
@@ -15,7 +18,7 @@ use galoo_proto::{
     meta::{PublishedTable, RecordPublication, meta_command::Body},
 };
 use galoo_storage::view::View;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::compactor::Components;
 use crate::{NodeError, blocking, catalog::publications::age};
@@ -35,9 +38,14 @@ fn published_seq(table: &PublishedTable, start: u64) -> Seq {
     Seq(table.ranges.iter().rfind(|range| range.start <= start).map_or(0, |range| range.seq))
 }
 
-/// The shards whose retention is waiting for a table. It spares the compactor a scan on every visit.
+/// The shards whose retention is waiting for a table.
 #[derive(Default)]
-pub(crate) struct RetentionHolds(HashMap<ShardId, Hold>);
+pub(crate) struct RetentionHolds {
+    /// The waits for unpublished events. An entry spares the compactor a scan on every visit.
+    events: HashMap<ShardId, Hold>,
+    /// The time of the unpublished removal for which each shard waits, in Unix milliseconds.
+    removals_ms: HashMap<ShardId, u64>,
+}
 
 struct Hold {
     /// The table that lags most. `seq` is the last sequence number that it has.
@@ -62,6 +70,29 @@ impl RetentionHolds {
         }
     }
 
+    /// Returns whether a table has yet to see a removal of the shard's events.
+    ///
+    /// A removal during the wait does not extend it, or a game that moves events all day would never expire any.
+    fn waits_for_removal(&mut self, node: &Components, view: &View) -> galoo_storage::Result<bool> {
+        let shard = view.shard();
+        let awaited_ms = self.removals_ms.remove(&shard);
+        let Some(published_ms) = node.catalog.removals_published_ms(GameId(view.state().game)) else {
+            return Ok(false);
+        };
+        let removed_ms = match awaited_ms {
+            Some(removed_ms) => removed_ms,
+            None => view.last_removal()?.millis(),
+        };
+        if removed_ms < published_ms {
+            return Ok(false);
+        }
+        if awaited_ms.is_none() {
+            info!(%shard, "retention is waiting for the next Iceberg publication, because events were removed");
+        }
+        self.removals_ms.insert(shard, removed_ms);
+        Ok(true)
+    }
+
     async fn advance(&mut self, node: &Arc<Components>, view: &View, from_ms: i64) -> anyhow::Result<bool> {
         let shard = view.shard();
         let start = view.range().start;
@@ -80,17 +111,20 @@ impl RetentionHolds {
             node.writes.drop_events_before(shard, from_ms).await?;
             return Ok(true);
         }
+        if self.waits_for_removal(node, view)? {
+            return Ok(false);
+        }
         let now_ms = node.clock.cluster_time_ms();
         let hold_max = node.local.config().iceberg_hold_max;
         let holding = game.published_tables.iter().filter(|table| age(table, now_ms) < hold_max);
         let slowest = holding.map(|table| (published_seq(table, start), table)).min_by_key(|(seq, _)| *seq);
-        if let Some((hold, (seq, _))) = self.0.get(&shard).zip(slowest)
+        if let Some((hold, (seq, _))) = self.events.get(&shard).zip(slowest)
             && hold.seq == seq
             && hold.checked.elapsed() < REPORT_INTERVAL
         {
             return Ok(false);
         }
-        if let Some(Hold { location, .. }) = self.0.remove(&shard)
+        if let Some(Hold { location, .. }) = self.events.remove(&shard)
             && game.published_tables.iter().any(|table| table.location == location && age(table, now_ms) >= hold_max)
         {
             metrics::counter!("galoo_retention_holds_expired_total", "game" => game.name.clone()).increment(1);
@@ -114,8 +148,8 @@ impl RetentionHolds {
             %shard, game = %game.name, table = %table.location, ends_in = ?hold_max.saturating_sub(age(table, now_ms)),
             "retention is waiting for Iceberg publishing"
         );
-        self.0.retain(|_, hold| hold.checked.elapsed() < FORGET_AFTER);
-        self.0.insert(shard, Hold { location: table.location.clone(), seq, checked: Instant::now() });
+        self.events.retain(|_, hold| hold.checked.elapsed() < FORGET_AFTER);
+        self.events.insert(shard, Hold { location: table.location.clone(), seq, checked: Instant::now() });
         Ok(false)
     }
 }

@@ -337,8 +337,12 @@ impl Writes {
         receipt.extend(
             sinks.map(|sink| format!("sink {:?} does not retract the events that it has delivered", sink.name)),
         );
-        let tables = meta.game(game).into_iter().flat_map(|record| &record.published_tables);
-        receipt.extend(tables.map(|table| format!("Iceberg table {:?} keeps the events that it has", table.location)));
+        if meta.cluster_version() < galoo_proto::ClusterVersion::V5 {
+            for table in meta.game(game).into_iter().flat_map(|record| &record.published_tables) {
+                let location = &table.location;
+                receipt.push(format!("Iceberg table {location:?} keeps its events until `galoo cluster upgrade`"));
+            }
+        }
         Ok(receipt)
     }
 

@@ -77,7 +77,14 @@ fn wider(stored: &PrimitiveType, incoming: PrimitiveType) -> PrimitiveType {
     }
 }
 
-fn id_of(field: &Field) -> Option<i32> {
+/// Returns the value of a table's [`SOURCES`] property.
+pub(crate) fn sources_of(table: &TableMetadata) -> Result<BTreeMap<i32, String>> {
+    let Some(text) = table.properties().get(SOURCES) else { return Ok(BTreeMap::new()) };
+    Ok(serde_json::from_str(text)?)
+}
+
+/// Returns the Iceberg field id of a data file's column.
+pub(crate) fn id_of(field: &Field) -> Option<i32> {
     field.metadata().get(PARQUET_FIELD_ID_META_KEY)?.parse().ok()
 }
 
@@ -89,8 +96,7 @@ impl Columns {
             last_id += 1;
             last_id
         };
-        let sources = table.and_then(|table| table.properties().get(SOURCES)).map(|text| serde_json::from_str(text));
-        let sources: BTreeMap<i32, String> = sources.transpose()?.unwrap_or_default();
+        let sources = table.map(sources_of).transpose()?.unwrap_or_default();
         let existing_fields = table.map(|table| table.current_schema().as_struct().fields()).unwrap_or_default();
         let mut fields = Vec::new();
         let mut own = Vec::new();

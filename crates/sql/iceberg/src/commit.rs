@@ -23,7 +23,7 @@ use crate::{
 
 /// The number of small manifests at which they are merged into one.
 const MANIFESTS_MERGED: usize = 100;
-/// Manifests of at least this size are not merged, unless files are being replaced.
+/// Manifests of at least this size are not merged, unless they list a file that is being replaced.
 const MANIFEST_BYTES_MAX: i64 = 8 << 20;
 /// The sequence number of newly added files. Readers inherit the snapshot's sequence number instead.
 const UNASSIGNED: i64 = -1;
@@ -63,7 +63,7 @@ impl Table {
         let others = metadata.schemas_iter().map(|schema| schema.schema_id());
         let others = others.filter(|id| *id != metadata.current_schema_id() && !wanted.contains(id));
         builder = builder.remove_schemas(&others.collect::<Vec<_>>())?;
-        if !added.is_empty() {
+        if !added.is_empty() || !replaced.is_empty() {
             let snapshot = self.snapshot(&metadata, added, replaced, now_ms, begun).await?;
             builder = builder.set_branch_snapshot(snapshot, MAIN_BRANCH)?;
         }
@@ -130,14 +130,24 @@ impl Table {
             let output = memory.new_output(self.uri(&format!("metadata/{id}-{suffix}.avro")))?;
             Ok(ManifestWriterBuilder::new(output, Some(id), schema, spec).build_v2_data())
         };
-        let (mut old, mut manifests) = (Vec::new(), Vec::new());
+        let (mut old, mut small, mut manifests) = (Vec::new(), Vec::new(), Vec::new());
         for manifest in self.manifests().await? {
-            let is_small = manifest.manifest_length < MANIFEST_BYTES_MAX || !replaced.is_empty();
-            if is_small && self.is_ours(&manifest)? { old.push(manifest) } else { manifests.push(manifest) }
+            if !self.is_ours(&manifest)? {
+                manifests.push(manifest);
+            } else if self.lists_any(&manifest, replaced).await? {
+                old.push(manifest);
+            } else if manifest.manifest_length < MANIFEST_BYTES_MAX {
+                small.push(manifest);
+            } else {
+                manifests.push(manifest);
+            }
         }
-        if old.len() < MANIFESTS_MERGED && replaced.is_empty() {
-            manifests.append(&mut old);
+        if small.len() < MANIFESTS_MERGED {
+            manifests.append(&mut small);
         } else {
+            old.append(&mut small);
+        }
+        if !old.is_empty() {
             let mut together = writer("old")?;
             for manifest in &old {
                 for entry in self.entries(manifest).await?.into_iter().filter(ManifestEntry::is_alive) {
@@ -153,12 +163,14 @@ impl Table {
             }
             manifests.push(together.write_manifest_file().await?);
         }
-        let mut new = writer("new")?;
-        for file in added {
-            counts.add(&file);
-            new.add_file(file, UNASSIGNED)?;
+        if !added.is_empty() {
+            let mut new = writer("new")?;
+            for file in added {
+                counts.add(&file);
+                new.add_file(file, UNASSIGNED)?;
+            }
+            manifests.push(new.write_manifest_file().await?);
         }
-        manifests.push(new.write_manifest_file().await?);
         for manifest in manifests.iter().filter(|manifest| manifest.added_snapshot_id == id) {
             self.upload(&memory, &manifest.manifest_path, begun).await?;
         }
@@ -171,6 +183,14 @@ impl Table {
         let snapshot = Snapshot::builder().with_snapshot_id(id).with_parent_snapshot_id(parent);
         let snapshot = snapshot.with_sequence_number(sequence).with_timestamp_ms(now_ms).with_manifest_list(list);
         Ok(snapshot.with_summary(counts.summary()).with_schema_id(metadata.current_schema_id()).build())
+    }
+
+    /// Returns whether a manifest lists one of the files `uris`.
+    async fn lists_any(&self, manifest: &ManifestFile, uris: &HashSet<String>) -> Result<bool> {
+        if uris.is_empty() {
+            return Ok(false);
+        }
+        Ok(self.entries(manifest).await?.iter().any(|entry| entry.is_alive() && uris.contains(entry.file_path())))
     }
 
     async fn upload(&self, memory: &FileIO, uri: &str, begun: &mut Vec<String>) -> Result<()> {
@@ -319,7 +339,11 @@ impl Counts {
     }
 
     fn summary(&self) -> Summary {
-        let operation = if self.files[REPLACED] > 0 { Operation::Overwrite } else { Operation::Append };
+        let operation = match (self.files[ADDED], self.files[REPLACED]) {
+            (_, 0) => Operation::Append,
+            (0, _) => Operation::Delete,
+            _ => Operation::Overwrite,
+        };
         let names = [("total", TOTAL), ("added", ADDED), ("deleted", REPLACED)];
         let counts = names.into_iter().flat_map(|(prefix, index)| {
             let (files, rows) = (self.files[index].to_string(), self.rows[index].to_string());

@@ -133,12 +133,18 @@ impl<'a> DataFileWriter<'a> {
         Ok(())
     }
 
-    /// Closes all open files and returns the manifest metadata of every file written.
-    pub(crate) async fn close(&mut self) -> Result<Vec<DataFile>> {
+    /// Closes all open files.
+    pub(crate) async fn end_all(&mut self) -> Result<()> {
         let days: Vec<_> = self.open.keys().copied().collect();
         for day in days {
             self.end(day).await?;
         }
+        Ok(())
+    }
+
+    /// Closes all open files and returns the manifest metadata of every file written.
+    pub(crate) async fn close(&mut self) -> Result<Vec<DataFile>> {
+        self.end_all().await?;
         Ok(std::mem::take(&mut self.written))
     }
 

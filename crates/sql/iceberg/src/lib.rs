@@ -1,10 +1,11 @@
 //! Writes events to an Iceberg table, which Spark, DuckDB and other engines can read without Galoo.
 //!
 //! A [`Table`] is a directory in an object store and needs no catalog. As with Hadoop tables,
-//! `metadata/v7.metadata.json` is version 7, and a writer commits atomically by creating version 8. Galoo only appends
-//! rows, as Parquet files partitioned by day. The same commit sets a table property that records the progress. Small
-//! manifests are merged and old snapshots expire as the table's properties allow, so frequent commits do not accumulate
-//! snapshots and manifests. Galoo does not compact data files.
+//! `metadata/v7.metadata.json` is version 7, and a writer commits atomically by creating version 8. Rows are stored
+//! in Parquet files partitioned by day. A commit adds rows, and removes rows by rewriting their files, so readers need
+//! no support for delete files. The same commit sets a table property that records the progress. Small manifests are
+//! merged and old snapshots expire as the table's properties allow, so frequent commits do not accumulate snapshots and
+//! manifests. Galoo does not compact data files.
 //!
 //! A commit writes data files, manifests, the metadata version and the version hint in that order, and deletes files
 //! last. The table survives a power loss if the store makes each write atomic and durable before it returns.
@@ -13,15 +14,16 @@
 //! not support these promotions, so the files that hold values of the old type are rewritten.
 //!
 //! The format is version 2 of <https://iceberg.apache.org/spec/>. Other writers may compact the table, delete rows and
-//! add columns concurrently, but widening a column can fail after they have deleted rows or added columns. This crate
-//! knows nothing about shards: the caller defines the rows and decides which are new.
+//! add columns concurrently, but a rewrite can fail after they have deleted rows or added columns. This crate knows
+//! nothing about shards: the caller defines the rows and decides which are new and which are removed.
 
 mod columns;
 mod commit;
 mod expiry;
 mod files;
+mod removal;
+mod rewrite;
 mod timestamps;
-mod widen;
 
 use std::{error, sync::Arc};
 
@@ -31,8 +33,11 @@ use iceberg::spec::TableMetadata;
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use parquet::errors::ParquetError;
 
-pub use crate::columns::PROPERTY;
 use crate::{columns::Columns, files::DataFileWriter};
+pub use crate::{
+    columns::PROPERTY,
+    removal::{Removal, TableFile},
+};
 
 /// Returns how many days can be written concurrently for a table with `columns` columns, from 1 to 32.
 ///
@@ -80,6 +85,9 @@ pub enum Error {
     /// A column must be widened, but its files cannot be rewritten because another writer changed the table.
     #[error("cannot widen column {0:?}: another writer has deleted rows, added columns or changed the partitioning")]
     Changed(String),
+    /// Rows must be removed, but their files cannot be rewritten because another writer changed the table.
+    #[error("cannot remove rows: another writer has added delete files, or changed the columns or the partitioning")]
+    Foreign,
     /// The rows have no event time, or another writer removed that column or the partition spec by day.
     #[error("the table is not partitioned by the day of event_time")]
     Days,
@@ -142,7 +150,7 @@ impl Table {
         self.current.as_ref()?.metadata.properties().get(name).map(String::as_str)
     }
 
-    /// Appends rows and sets a table property in one atomic commit. Returns the number of rows.
+    /// Adds `rows`, applies `removal` and sets a table property in one atomic commit. Returns the number of added rows.
     ///
     /// Every row must have an event time. Rows that span more than [`days_at_once`] days should arrive in consecutive
     /// windows of that many days, which produces fewer files.
@@ -153,8 +161,15 @@ impl Table {
     /// `now_ms` must come from a trusted clock. Timestamps of earlier commits that lie in its future are reset to it.
     ///
     /// # Errors
-    /// After any error except [`Error::Unknown`], no rows were added.
-    pub async fn append<S>(&mut self, schema: &Schema, rows: S, property: (&str, String), now_ms: i64) -> Result<u64>
+    /// After any error except [`Error::Unknown`], the table is unchanged.
+    pub async fn update<S>(
+        &mut self,
+        schema: &Schema,
+        rows: S,
+        removal: &Removal,
+        property: (&str, String),
+        now_ms: i64,
+    ) -> Result<u64>
     where
         S: Stream<Item = Result<RecordBatch>> + Send,
     {
@@ -170,7 +185,7 @@ impl Table {
                 count += batch.num_rows() as u64;
                 files.write(&columns.conform(&batch)?).await?;
             }
-            let replaced = self.widen(&columns, &mut files).await?;
+            let replaced = self.rewrite(&columns, removal, &mut files).await?;
             Ok((files.close().await?, replaced))
         };
         let changed = match written.await {
@@ -265,6 +280,7 @@ mod tests {
     use super::*;
 
     mod history;
+    mod removal;
 
     const DAY_MS: i64 = 86_400_000;
 
@@ -297,7 +313,7 @@ mod tests {
             let rows = rows.expect("rows");
             self.now_ms += 1;
             let (schema, rows) = (rows.schema(), futures::stream::iter([Ok(rows)]));
-            table.append(&schema, rows, ("galoo.seq", self.now_ms.to_string()), self.now_ms).await
+            table.update(&schema, rows, &Removal::default(), ("galoo.seq", self.now_ms.to_string()), self.now_ms).await
         }
 
         async fn files(&self) -> Vec<ManifestEntry> {
@@ -416,7 +432,7 @@ mod tests {
         let times = TimestampMillisecondArray::from(vec![5]);
         let rows = RecordBatch::try_from_iter([(EVENT_TIME, Arc::new(times) as Arc<dyn Array>)]).expect("rows");
         let (schema, rows) = (rows.schema(), futures::stream::iter([Ok(rows)]));
-        let refused = late.append(&schema, rows, ("galoo.seq", String::new()), world.now_ms).await;
+        let refused = late.update(&schema, rows, &Removal::default(), ("galoo.seq", String::new()), world.now_ms).await;
         assert!(matches!(refused, Err(Error::Conflict)), "{refused:?}");
         assert_eq!((world.levels().await, world.on_disk(".parquet")), (vec!["1".to_owned(), "2".to_owned()], 2));
     }

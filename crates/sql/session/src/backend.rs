@@ -186,8 +186,8 @@ pub trait SqlBackend: Send + Sync + 'static {
         target.to_owned()
     }
 
-    /// Runs `COPY events TO 'directory' (FORMAT iceberg)`: appends the game's unpublished events to the Iceberg table
-    /// at `target`, and returns their number.
+    /// Runs `COPY events TO 'directory' (FORMAT iceberg)`: brings the Iceberg table at `target` up to date with the
+    /// game's events, and returns the number of added rows.
     async fn publish(&self, _game: &str, target: &str) -> Result<u64, SqlError> {
         Err(SqlError::new(
             sqlstate::FEATURE_NOT_SUPPORTED,

@@ -13,7 +13,8 @@ use crate::{
 };
 
 impl View {
-    /// Returns the lowest event time below `before_ms` among the events as sent with a sequence number above `seq`.
+    /// Returns the lowest event time below `before_ms` among the events with a sequence number above `seq`, including
+    /// both forms of moved events.
     ///
     /// Reads the event times of each source that may hold such an event, so do not call it on an async thread.
     pub fn oldest_time_after(&self, seq: Seq, before_ms: i64) -> Result<Option<i64>> {
@@ -26,7 +27,7 @@ impl View {
                 break;
             }
             let filter = Arc::new(EventFilter { time_ms, seqs, ..EventFilter::default() });
-            for batch in self.attributed(Attribution::AsSent).source_batches(&source, &columns, &filter)? {
+            for batch in self.attributed(Attribution::Stored).source_batches(&source, &columns, &filter)? {
                 let batch = batch?;
                 let times = batch.column(0).as_primitive::<TimestampMillisecondType>();
                 oldest_ms = times.values().iter().copied().fold(oldest_ms, i64::min);

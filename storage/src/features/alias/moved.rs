@@ -107,6 +107,38 @@ impl View {
         Ok(self.ignoring(Arc::new(later)))
     }
 
+    /// Returns the HLC of the last command that hid events: an erasure, a deletion, or a move that has not expired.
+    pub fn last_removal(&self) -> Result<Hlc> {
+        let mut last = self.last_hidden();
+        if self.state().moves > 0 {
+            let [start, end] = [0, u64::MAX].map(|number| key::move_entry(self.keyspace(), number));
+            let mut rows = self.reader().rows(Family::Producers, &start..&end, Direction::Backward)?;
+            if let Some((_, value)) = rows.next()? {
+                let entry = Move::decode(value).map_err(|error| Error::row("move", error))?;
+                last = last.max(Hlc(entry.applied_hlc));
+            }
+        }
+        Ok(last)
+    }
+
+    /// Returns a lower bound on the event times of the moves that were applied after `hlc`. Reads all those moves.
+    pub fn oldest_moved_after(&self, hlc: Hlc) -> Result<Option<i64>> {
+        if self.state().moves == 0 {
+            return Ok(None);
+        }
+        let mut oldest_ms = None;
+        let [start, end] = [0, u64::MAX].map(|number| key::move_entry(self.keyspace(), number));
+        let mut rows = self.reader().rows(Family::Producers, &start..&end, Direction::Backward)?;
+        while let Some((_, value)) = rows.next()? {
+            let entry = Move::decode(value).map_err(|error| Error::row("move", error))?;
+            if entry.applied_hlc <= hlc.0 {
+                break;
+            }
+            oldest_ms = entry.slots.iter().map(|slot| slot.saturating_mul(entry.slot_ms)).chain(oldest_ms).min();
+        }
+        Ok(oldest_ms)
+    }
+
     fn hidden_form(&self) -> Option<Form> {
         match self.attribution() {
             Attribution::Merged => (self.state().moves > 0).then_some(Form::Original),

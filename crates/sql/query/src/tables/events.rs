@@ -548,8 +548,9 @@ fn read_assigned(
         let renamed = schema.clone();
         let count = scan.newest;
         let as_of_ms = scan.as_of_ms;
-        // A reader that follows the sequence numbers must not receive a moved event again.
-        let attribution = if scan.seqs.is_empty() { Attribution::Merged } else { Attribution::AsSent };
+        // A reader that follows the sequence numbers and cannot remove an event must not receive it again after a move.
+        let attribution =
+            if scan.seqs.iter().all(|seqs| seqs.is_merged) { Attribution::Merged } else { Attribution::AsSent };
         let open = move |cancel_check: &CancelCheck| -> galoo_storage::Result<_> {
             let columns = columns.clone();
             let renamed = renamed.clone();

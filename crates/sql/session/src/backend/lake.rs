@@ -5,8 +5,13 @@
 //! After a split, the child shard continues its parent's sequence numbers, so the progress of a range also holds for
 //! each subrange.
 //!
+//! From cluster version 5, a commit also removes the rows of events that were deleted, replaced, moved or erased
+//! ([`comparison`]). The progress then has the time of each range's last removal.
+//!
 //! The publisher also copies the progress to the meta group, where retention reads it. That copy trails the table, so a
 //! crash can only delay retention.
+
+mod comparison;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,22 +25,23 @@ use datafusion::{
     arrow::{datatypes::Schema, record_batch::RecordBatch},
     catalog::TableProvider,
     error::DataFusionError,
-    prelude::{SessionContext, col, lit},
+    prelude::{Expr, SessionContext, col, lit},
     scalar::ScalarValue,
 };
 use futures::{
     FutureExt, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use galoo_lake::{Error, PROPERTY, Table, days_at_once};
-use galoo_node::{NodeError, periodic_table};
+use galoo_lake::{Error, PROPERTY, Removal, Table, days_at_once};
+use galoo_node::{NodeError, blocking, periodic_table};
 use galoo_pgtypes::sqlstate;
-use galoo_proto::{GameId, peer::ShardSeqs};
+use galoo_proto::{ClusterVersion, GameId, Hlc, peer::ShardSeqs};
 use galoo_query::EventsTable;
 use galoo_storage::{scan::Column, view::View};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use self::comparison::{Comparison, Differences};
 use super::{
     destinations,
     node::{NodeSql, disk_capacity, sql_error},
@@ -57,9 +63,35 @@ struct Published {
     game: u64,
     /// The last published sequence number of each token range, keyed by its first token. A range ends at the next key.
     seqs: BTreeMap<u64, u64>,
+    /// The HLC of the last removal that the table reflects, by token range like `seqs`. Since cluster version 5. A
+    /// table without it has lost no rows, and has moved events under the id that they were sent with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    removals: Option<BTreeMap<u64, u64>>,
+}
+
+/// Returns the value of the token range that contains `token`, or 0 if there is none.
+fn value_at(ranges: &BTreeMap<u64, u64>, token: u64) -> u64 {
+    ranges.range(..=token).next_back().map_or(0, |(_, value)| *value)
 }
 
 impl Published {
+    /// Returns the value of `removals` for a table that reflects all removals of `shards`.
+    fn removals_of(&self, shards: &[View]) -> galoo_storage::Result<BTreeMap<u64, u64>> {
+        let mut removals = BTreeMap::new();
+        for shard in shards {
+            // The time of a shard's last removal falls when the record of a move expires.
+            let first = shard.range().start;
+            let applied = self.removals.as_ref().map_or(0, |removals| value_at(removals, first));
+            removals.insert(first, shard.last_removal()?.0.max(applied));
+        }
+        Ok(removals)
+    }
+
+    /// Returns the time of the last removal that the table reflects, in Unix milliseconds.
+    fn removed_ms(&self) -> u64 {
+        self.removals.iter().flat_map(BTreeMap::values).map(|hlc| Hlc(*hlc).millis()).max().unwrap_or(0)
+    }
+
     /// Selects the next batch to publish. It consists of whole chunks and segments, so no two batches read the same
     /// one.
     fn next(&self, shards: &[View]) -> galoo_storage::Result<PublishBatch> {
@@ -69,7 +101,7 @@ impl Published {
         let mut events_left = EVENTS_ADDED;
         for shard in shards {
             let first = shard.range().start;
-            let after = self.seqs.range(..=first).next_back().map_or(0, |(_, seq)| *seq);
+            let after = value_at(&self.seqs, first);
             let mut through = after;
             for source in shard.sources()?.iter().filter(|source| source.last_seq().0 > after) {
                 if events_left == 0 {
@@ -85,7 +117,7 @@ impl Published {
                 }
             }
             part.published.seqs.insert(first, through);
-            part.seqs.push(ShardSeqs { shard: shard.shard().0, after, through });
+            part.seqs.push(ShardSeqs { shard: shard.shard().0, after, through, is_merged: self.removals.is_some() });
         }
         Ok(part)
     }
@@ -114,8 +146,16 @@ impl PublishBatch {
     }
 }
 
+/// The result of publishing one batch.
+struct BatchOutcome {
+    added: u64,
+    is_last: bool,
+    /// Whether another writer's changes have prevented the removal of rows.
+    has_stale_rows: bool,
+}
+
 impl NodeSql {
-    /// Appends the game's unpublished events to the Iceberg table at `target`, and returns their number.
+    /// Brings the Iceberg table at `target` up to date with the game's events, and returns the number of added rows.
     pub(super) async fn publish_events(&self, game: &str, target: &str) -> Result<u64, SqlError> {
         let _permit = self.acquire_permit(game).await?;
         let dir = destinations::open(target, &self.copies)?;
@@ -123,16 +163,20 @@ impl NodeSql {
         let mut table = table.map_err(|error| self.of_table(target, error))?;
         let mut count = 0;
         loop {
-            let (added, is_last) = self.publish_next(game, target, &mut table).await?;
+            let BatchOutcome { added, is_last, has_stale_rows } = self.publish_next(game, target, &mut table).await?;
             count += added;
+            if is_last && has_stale_rows {
+                return Err(self.of_table(target, Error::Foreign));
+            }
             if is_last {
                 return Ok(count);
             }
         }
     }
 
-    /// Publishes the next batch. Returns its number of events and whether it was the last batch.
-    async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<(u64, bool), SqlError> {
+    /// Publishes the next batch.
+    async fn publish_next(&self, game: &str, target: &str, table: &mut Table) -> Result<BatchOutcome, SqlError> {
+        let started_ms = self.node.clock().cluster_time_ms();
         let snapshot = self.read_snapshot(game, None).await?;
         let shards = snapshot.shards.clone();
         let router = self.node.local().router();
@@ -155,44 +199,82 @@ impl NodeSql {
                 );
             }
         };
-        let part = progress.next(&shards).map_err(|error| sql_error(&error.into()))?;
-        let is_complete = part.published == progress;
         // This also registers a new table, so that retention waits during its first commit.
-        self.record_progress(target, &progress, is_complete).await;
-        if is_complete {
-            return Ok((0, true));
+        self.record_progress(target, &progress, None).await;
+
+        // A node of an earlier release would append to the table as if it had lost no rows.
+        let (removals, comparison) = if self.node.local().cluster_version() >= ClusterVersion::V5 {
+            let progress = progress.clone();
+            let shards = shards.clone();
+            let inspect = move || -> galoo_storage::Result<_> {
+                Ok((Some(progress.removals_of(&shards)?), Comparison::of(&progress, &shards)?))
+            };
+            let inspected = blocking(inspect).await.map_err(|error| sql_error(&error))?;
+            inspected.map_err(|error| sql_error(&error.into()))?
+        } else {
+            (progress.removals.clone(), None)
+        };
+        let mut part =
+            Published { removals, ..progress.clone() }.next(&shards).map_err(|error| sql_error(&error.into()))?;
+        if part.published == progress {
+            self.record_progress(target, &progress, Some(started_ms)).await;
+            return Ok(BatchOutcome { added: 0, is_last: true, has_stale_rows: false });
         }
-        let now_ms = self.node.clock().cluster_time_ms().cast_signed();
-        table.limit_expiry(self.node.clock().expiry_time_ms().cast_signed());
+
         let context = self.context_of(game, snapshot)?;
         let events = context.table_provider("events").await?;
-        let events = events.downcast_ref::<EventsTable>().map(|events| events.with_seqs(part.seqs.clone()));
-        let events =
-            Arc::new(events.ok_or_else(|| {
-                SqlError::new(sqlstate::INTERNAL_ERROR, "relation \"events\" is not an events table")
-            })?);
+        let events = events
+            .downcast_ref::<EventsTable>()
+            .ok_or_else(|| SqlError::new(sqlstate::INTERNAL_ERROR, "relation \"events\" is not an events table"))?;
+        let mut differences = Differences { removal: Removal::default(), missing: stream::empty().boxed() };
+        let mut has_stale_rows = false;
+        if let Some(comparison) = comparison {
+            match comparison.run(table, &context, events).await {
+                Ok(found) => differences = found,
+                // New events are still published, because retention waits for them only for a limited time.
+                Err(Error::Foreign) => {
+                    has_stale_rows = true;
+                    part = progress.next(&shards).map_err(|error| sql_error(&error.into()))?;
+                }
+                Err(error) => return Err(self.of_table(target, error)),
+            }
+        }
+        if part.published == progress {
+            return Ok(BatchOutcome { added: 0, is_last: true, has_stale_rows });
+        }
+
+        let now_ms = self.node.clock().cluster_time_ms().cast_signed();
+        table.limit_expiry(self.node.clock().expiry_time_ms().cast_signed());
+        let Differences { removal, missing } = differences;
+        let events = Arc::new(events.with_seqs(part.seqs.clone()));
         let schema = schema_of(&events);
         let times = part.times(days_at_once(schema.fields().len()));
         let node = self.node.clone();
         let is_local = !target.contains("://");
-        let rows = rows_of(context, events, times).map(move |rows: datafusion::error::Result<RecordBatch>| {
-            if is_local {
-                disk_capacity(&node).map_err(|error| Error::Rows(Box::new(error)))?;
-            }
-            rows.map_err(|error| Error::Rows(Box::new(error)))
-        });
+        let rows =
+            missing.chain(rows_of(context, events, times)).map(move |rows: datafusion::error::Result<RecordBatch>| {
+                if is_local {
+                    disk_capacity(&node).map_err(|error| Error::Rows(Box::new(error)))?;
+                }
+                rows.map_err(|error| Error::Rows(Box::new(error)))
+            });
         let property = serde_json::to_string(&part.published);
         let property = property.map_err(|error| SqlError::new(sqlstate::INTERNAL_ERROR, error.to_string()))?;
-        let added = table.append(&schema, rows, (PUBLISHED, property), now_ms).await;
+        let added = table.update(&schema, rows, &removal, (PUBLISHED, property), now_ms).await;
         let added = added.map_err(|error| self.of_table(target, error))?;
-        self.record_progress(target, &part.published, true).await;
-        Ok((added, part.is_last))
+        self.record_progress(target, &part.published, Some(started_ms)).await;
+        Ok(BatchOutcome { added, is_last: part.is_last, has_stale_rows })
     }
 
     /// Reports a table's progress to retention. A failure is only logged, because the next publication reports again.
-    async fn record_progress(&self, target: &str, published: &Published, succeeded: bool) {
+    ///
+    /// `started_ms` is the time at which the publication began, if it has succeeded.
+    async fn record_progress(&self, target: &str, published: &Published, started_ms: Option<u64>) {
         let game = GameId(published.game);
-        if let Err(error) = self.node.catalog().record_publication(game, target, &published.seqs, succeeded).await {
+        let removed_ms = published.removed_ms();
+        if let Err(error) =
+            self.node.catalog().record_publication(game, target, &published.seqs, started_ms, removed_ms).await
+        {
             tracing::warn!(table = target, %error, "failed to record Iceberg publishing progress for retention");
         }
     }
@@ -209,11 +291,19 @@ impl NodeSql {
             },
             Error::Conflict => SqlError::new(sqlstate::SERIALIZATION_FAILURE, message)
                 .with_hint("retry the statement: the failed commit added no events"),
+            Error::Foreign => SqlError::new(sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+                .with_hint("new events were added; compact the delete files or undo the change, and publish again"),
             Error::Unknown(_) => SqlError::new(sqlstate::STATEMENT_COMPLETION_UNKNOWN, message)
                 .with_hint("retry the statement: no event is added twice"),
             _ => SqlError::new(sqlstate::IO_ERROR, message),
         }
     }
+}
+
+/// Returns the condition that an event's time is within `times_ms`.
+fn in_times(times_ms: Range<i64>) -> Expr {
+    let at = |time_ms| lit(ScalarValue::TimestampMillisecond(Some(time_ms), None));
+    col("event_time").gt_eq(at(times_ms.start)).and(col("event_time").lt(at(times_ms.end)))
 }
 
 /// Scans the events of each time range in order.
@@ -225,12 +315,7 @@ fn rows_of(
     let read = move |times_ms: Range<i64>| {
         let context = context.clone();
         let events = events.clone();
-        async move {
-            let at = |time_ms| lit(ScalarValue::TimestampMillisecond(Some(time_ms), None));
-            let time = || col("event_time");
-            let in_range = time().gt_eq(at(times_ms.start)).and(time().lt(at(times_ms.end)));
-            context.read_table(events)?.filter(in_range)?.execute_stream().await
-        }
+        async move { context.read_table(events)?.filter(in_times(times_ms))?.execute_stream().await }
     };
     stream::iter(times).then(read).try_flatten().boxed()
 }
