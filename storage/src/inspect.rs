@@ -368,18 +368,16 @@ fn cells(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 fn history(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     let token = number(rest)?;
     let player = text(rest)?;
-    tag(rest)?;
-    let family = text(rest)?;
-    let qualifier = text(rest)?;
-    let version = !number(rest)?;
-    let fields = vec![
-        ("token", format!("{token:016x}")),
-        ("player", player),
-        ("family", family),
-        ("qualifier", qualifier),
-        ("version", version.to_string()),
-    ];
-    Ok(("past value", fields, format!("{:?}", PastVersion::decode(value)?)))
+    let mut fields = vec![("token", format!("{token:016x}")), ("player", player)];
+    let kind = if tag(rest)? == key::PAST_ENTRY {
+        fields.extend([("leaderboard", number(rest)?.to_string()), ("period", number(rest)?.to_string())]);
+        "past leaderboard entry"
+    } else {
+        fields.push(("family", text(rest)?));
+        "past value"
+    };
+    fields.extend([("qualifier", text(rest)?), ("version", (!number(rest)?).to_string())]);
+    Ok((kind, fields, format!("{:?}", PastVersion::decode(value)?)))
 }
 
 fn run(key: &[u8], rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {

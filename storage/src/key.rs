@@ -26,6 +26,8 @@
 //!                                                                     -> the same, in an overflow family
 //! history     ... | token u64, player text, 0x01, family text, qualifier text, !version u64
 //!                                                                     -> former value
+//!             ... | token u64, player text, 0x03, leaderboard u64, period u64, qualifier text, !version u64
+//!                                                                     -> former entry (see `leaderboard::history`)
 //! chunks      ... | chunk u64, first seq u64                          -> run of events (see `chunk`)
 //! producers   ... | tag u8, ...                                       -> see `RowKind`
 //! rollups     ... | 0x01 rollup u64                                   -> RollupMark (the watermark)
@@ -85,6 +87,7 @@ pub(crate) const LEADERBOARDS: u8 = 0x10;
 pub(crate) const ROW: u8 = 0;
 const CELL: u8 = 1;
 const OVERFLOW_CELL: u8 = 2;
+pub(crate) const PAST_ENTRY: u8 = 3;
 
 pub(crate) const WATERMARK: u8 = 1;
 pub(crate) const ROLLUP_CELL: u8 = 2;
@@ -525,6 +528,22 @@ pub fn past(cell: &[u8], version: Hlc) -> Vec<u8> {
 /// The range of a cell's former values at or before `version`, newest first.
 pub fn pasts(cell: &[u8], version: Hlc) -> Range<Vec<u8>> {
     past(cell, version)..prefix_end(cell)
+}
+
+/// The prefix of the history keys of a leaderboard entry. It stands for the cell's key in [`past`].
+pub(crate) fn past_entries(keyspace: Keyspace, player: &str, board: u64, period: u64, qualifier: &str) -> Vec<u8> {
+    let mut key = player_prefix(keyspace, player, 17 + qualifier.len() + TEXT_END.len());
+    key.push(PAST_ENTRY);
+    key.extend_from_slice(&board.to_be_bytes());
+    key.extend_from_slice(&period.to_be_bytes());
+    push_text(&mut key, qualifier.as_bytes());
+    key
+}
+
+/// Returns whether a history key is that of a leaderboard entry, and not of a cell.
+pub(crate) fn is_past_entry(key: &[u8]) -> bool {
+    let mut rest = key.get(16..).unwrap_or_default();
+    take_text_borrowed(&mut rest).is_some() && rest.first() == Some(&PAST_ENTRY)
 }
 
 /// Returns the version in a key of [`past`].

@@ -137,6 +137,7 @@ impl Transaction {
             sources,
             sinks,
             omit_put_values: true,
+            is_maintenance: false,
         };
         let outcome = game.client.transact(request).await.map_err(|error| Error::of_write(error, key))?;
         let committed = outcome.map_err(Error::rejected)?;

@@ -75,6 +75,9 @@ pub struct ImportArgs {
     /// With --state, leave the scores of daily, weekly, monthly and seasonal leaderboards unchanged
     #[arg(long, requires = "state")]
     skip_periodic_leaderboards: bool,
+    /// With --state, count the values in leaderboards as results of play in the current period
+    #[arg(long, requires = "state")]
+    count_as_play: bool,
     /// Product that exported the input: posthog, mixpanel, amplitude, segment, ga4, firebase, unity, playfab,
     /// gameanalytics, aws, snowplow, galoo, none or auto
     #[arg(long, default_value = "auto", value_name = "NAME")]
@@ -224,6 +227,7 @@ impl ImportArgs {
             state: false,
             family: None,
             skip_periodic_leaderboards: false,
+            count_as_play: false,
             from: VendorOption::default(),
             format: None,
             encoding: None,

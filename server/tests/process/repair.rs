@@ -157,7 +157,7 @@ fn imports_and_jobs_count_in_periodic_leaderboards_only_as_intended() {
 }
 
 #[test]
-fn a_rollback_keeps_a_score_of_an_earlier_period_out_of_the_current_one() {
+fn a_rollback_restores_entries_and_keeps_an_earlier_period_out_of_the_current_one() {
     run_state("rollbacks");
 }
 

@@ -153,7 +153,7 @@ fn a_rollback_is_previewed_recorded_and_applied_once() {
 }
 
 #[test]
-fn a_rollback_undoes_increments_in_a_sum_leaderboard() {
+fn a_rollback_restores_leaderboard_entries() {
     let dir = tempfile::tempdir().expect("directory");
     let server = started(&dir);
     let score = |board: &str| run_json(&server, &format!("leaderboard top g {board}"))["entries"][0]["score"].clone();
@@ -164,7 +164,7 @@ fn a_rollback_undoes_increments_in_a_sum_leaderboard() {
     put(&server, "g", "stats:xp --increment 1000");
     run(&server, &format!("player rollback g ann --to {to}")).expect("rolls back");
     assert_eq!(state(&server), json!([["xp", 10]]));
-    assert_eq!(["sum", "latest", "best"].map(score), [json!(10), json!(10), json!(1010)]);
+    assert_eq!(["sum", "latest", "best"].map(score), [json!(10), json!(10), json!(10)]);
 
     put(&server, "g", "stats:xp --delete");
     run(&server, &format!("player rollback g ann --to {to}")).expect("rolls back");

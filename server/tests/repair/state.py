@@ -6,6 +6,7 @@ import random
 import signal
 import tempfile
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pyarrow
@@ -135,22 +136,45 @@ def leaderboards(binary):
     with running(binary, 1) as cluster:
         cluster.cli("game", "create", "g", "--shards", "1")
         season = ["--period", "season", "--season-start", "2020-01-01T00:00:00Z", "--season-length", "36000d"]
-        cluster.cli("leaderboard", "create", "g", "season", "--cell", "stats:km", "--mode", "sum", *season)
-        cluster.cli("leaderboard", "create", "g", "ever", "--cell", "stats:km", "--mode", "latest")
-        session = Session(cluster.nodes[0])
+        periods = {"season": season, "ever": []}
+        boards = [(f"{name}_{mode}", mode, periods[name]) for name in periods for mode in ("best", "latest", "sum")]
+        for name, mode, period in boards:
+            cluster.cli("leaderboard", "create", "g", name, "--cell", "stats:xp", "--mode", mode, *period)
+        cluster.cli("leaderboard", "create", "g", "weekly", "--cell", "stats:xp", "--period", "weekly")
+        session, api = Session(cluster.nodes[0]), Api(cluster.nodes[0])
 
-        def expect_scores(*expected):
-            for board, scores in zip(("season", "ever"), expected, strict=True):
-                entries = Api(cluster.nodes[0]).call("GET", f"leaderboards/{board}/top")["entries"]
-                expect_equal([entry["score"] for entry in entries], scores, board)
+        def score(board):
+            entries = api.call("GET", f"leaderboards/{board}/top")["entries"]
+            return entries[0]["score"] if entries else None
 
-        load(cluster, "g", "id,stats:km\nann,1000.5\n", "--skip-periodic-leaderboards")
-        expect_scores([], [1000.5])
-        session.check(("UPDATE players SET km = km + 1 WHERE true", "UPDATE 1"))
-        expect_scores([1.0], [1001.5])
-        job = "CREATE JOB j WITH (skip_periodic_leaderboards = true) AS UPDATE players SET km = 7 WHERE true"
-        session.check((job, "CREATE JOB"), ("WAIT FOR JOB j", "WAIT FOR JOB"))
-        expect_scores([1.0], [7.0])
+        def expect_scores(after, of_season, of_all_time):
+            """Each list has the scores in the modes best, latest and sum."""
+            expect_equal([score(name) for name, _, _ in boards], of_season + of_all_time, f"the scores after {after}")
+
+        def run_job(name, option, assignment):
+            job = f"CREATE JOB {name} WITH ({option} = true) AS UPDATE players SET {assignment} WHERE true"
+            session.check((job, "CREATE JOB"), (f"WAIT FOR JOB {name}", "WAIT FOR JOB"))
+
+        absent = [None, None, None]
+        load(cluster, "g", "id,stats:xp\nann,1000\n")
+        expect_scores("an import", absent, [1000, 1000, 1000])
+        load(cluster, "g", "id,stats:xp\nann,900\n", source="corrected")
+        expect_scores("another import", absent, [1000, 900, 900])
+        session.check(("UPDATE players SET xp = xp * 10 WHERE true", "UPDATE 1"))
+        expect_scores("a job on an absent player", absent, [9000, 9000, 9000])
+        expect_equal(score("weekly"), None, "this week's best score")
+
+        cluster.cli("put", "--game", "g", "ann", "stats:xp", "5")
+        session.check(("UPDATE players SET xp = 50 WHERE true", "UPDATE 1"))
+        expect_scores("a job on a ranked player", [5, 50, 5], [9000, 50, 9050])
+        run_job("bonus", "count_as_play", "xp = xp + 1")
+        expect_scores("a job that counts as play", [51, 51, 6], [9000, 51, 9051])
+        load(cluster, "g", "id,stats:xp\nann,60\n", "--count-as-play", source="results")
+        expect_scores("an import that counts as play", [60, 60, 66], [9000, 60, 9111])
+        run_job("quiet", "skip_periodic_leaderboards", "xp = 61")
+        expect_scores("a job that skips periods", [60, 60, 66], [9000, 61, 9112])
+        session.check(("DELETE FROM players WHERE true", "DELETE 1"))
+        expect_scores("a deletion", absent, absent)
 
 
 def rollbacks(binary):
@@ -172,9 +196,13 @@ def rollbacks(binary):
         season = ["--period", "season", "--season-start", str(int(last_season) + 1), "--season-length", "7d"]
         for mode in ("best", "latest", "sum"):
             cluster.cli("leaderboard", "create", "g", mode, "--cell", "stats:km", "--mode", mode, *season)
+        put("40.5")
         honest = put("2.5")
-        Session(cluster.nodes[0]).check(("UPDATE players SET km = km + 100 WHERE true", "UPDATE 1"))
-        expect_scores(honest, {"best": [102.5], "latest": [2.5], "sum": [2.5]})
+        put("9999.5")
+        expect_scores(honest, {"best": [40.5], "latest": [2.5], "sum": [43.0]})
+        # The history of entries is no part of the past state.
+        then = datetime.fromtimestamp((int(honest) + 1) / 1000, UTC).isoformat()
+        Session(cluster.nodes[0]).check((f"SELECT count(*) FROM state AS OF '{then}'", [(1,)]))
         expect_scores(last_season, {"best": [], "latest": [], "sum": []})
 
 

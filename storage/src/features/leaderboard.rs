@@ -10,7 +10,7 @@
 //! A split moves whole token partitions and copies the one that contains the split point, so it rewrites no tree. A
 //! tree can therefore hold *stale* entries: those of the other shard's players, and those that expired with their cell.
 //! Reads subtract them, and the shard's leader removes them through the log ([`maintenance`]). [`ending`] announces the
-//! final result of a period.
+//! final result of a period, and [`history`] lets a rollback restore an entry.
 //!
 //! All rows are replicated state: they change only during apply, and the replica checksum covers the index.
 
@@ -19,6 +19,7 @@ mod cursor;
 pub mod ending;
 pub(crate) mod entry;
 mod forest;
+mod history;
 pub(crate) mod layout;
 pub mod maintenance;
 mod node;
@@ -62,6 +63,7 @@ pub(crate) struct Board {
     pub(crate) periods: Vec<LeaderboardPeriod>,
     pub(crate) ended_before: u64,
     pub(crate) ends: Vec<LeaderboardEnd>,
+    pub(crate) history_from: Option<Hlc>,
 }
 
 impl Boards {
@@ -69,25 +71,27 @@ impl Boards {
     pub(crate) fn read(reader: &dyn Reader, keyspace: Keyspace) -> Result<Self> {
         let row = reader.get(Family::Meta, &layout::states_key(keyspace))?.unwrap_or_default();
         let states = LeaderboardStates::decode(row.as_slice()).map_err(|error| Error::row("leaderboards", error))?;
-        let board = |LeaderboardState { definition, backfill_from, first_period, periods, ended_before, ends }| Board {
-            definition: definition.unwrap_or_default(),
-            backfill_from,
-            first_period,
-            periods,
-            ended_before,
-            ends,
+        let board = |state: LeaderboardState| Board {
+            definition: state.definition.unwrap_or_default(),
+            backfill_from: state.backfill_from,
+            first_period: state.first_period,
+            periods: state.periods,
+            ended_before: state.ended_before,
+            ends: state.ends,
+            history_from: state.history_from.map(Hlc),
         };
         Ok(Self { revision: states.revision, boards: states.boards.into_iter().map(board).collect() })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let state = |Board { definition, backfill_from, first_period, periods, ended_before, ends }| LeaderboardState {
-            definition: Some(definition),
-            backfill_from,
-            first_period,
-            periods,
-            ended_before,
-            ends,
+        let state = |board: Board| LeaderboardState {
+            definition: Some(board.definition),
+            backfill_from: board.backfill_from,
+            first_period: board.first_period,
+            periods: board.periods,
+            ended_before: board.ended_before,
+            ends: board.ends,
+            history_from: board.history_from.map(|from| from.0),
         };
         let boards = self.boards.iter().cloned().map(state).collect();
         LeaderboardStates { revision: self.revision, boards }.encode_to_vec()

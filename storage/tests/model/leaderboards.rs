@@ -1,6 +1,8 @@
 //! Leaderboards match a sorted oracle across writes, expiry, erasure, splits, crashes and snapshots, and replicas that
 //! batch the log differently have the same checksum.
 
+#[path = "leaderboards/corrections.rs"]
+mod corrections;
 #[path = "leaderboards/endings.rs"]
 mod endings;
 #[path = "leaderboards/partitioned.rs"]
@@ -370,6 +372,7 @@ impl Feature for Boards {
     type Step = BoardStep;
 
     fn new(game: &mut Game) -> Self {
+        game.leaderboards.keeps_history = true;
         let mut boards = Self { players: players(PLAYERS, 2), ..Self::default() };
         boards.create(game, 7, None);
         boards

@@ -143,7 +143,7 @@ fn cell_count(writes: &[Write]) -> usize {
 /// Commits writes, and returns the lines of the rejected ones. `position` identifies the input and the chunk.
 async fn commit(
     client: &Client,
-    game: &str,
+    args: &ImportArgs,
     position: &str,
     writes: &[Write],
 ) -> Result<(Counts, Vec<(usize, String)>), Failure> {
@@ -157,10 +157,12 @@ async fn commit(
             source: true,
             sink: true,
             omit_put_values: true,
-            game: game.to_owned(),
+            game: args.game().to_owned(),
             ..TransactRequest::default()
         };
         request.idempotency_key = format!("import:{:032x}", xxh3_128(&request.encode_to_vec()));
+        // The key omits this field, so that an import that an earlier release began is resumed and not repeated.
+        request.is_maintenance = !args.count_as_play;
         let reason = match client.transact(request).await {
             Ok(Ok(committed)) => {
                 *(if committed.duplicate { &mut counts.duplicates } else { &mut counts.stored }) += cell_count(writes);
@@ -240,7 +242,7 @@ impl Loader<'_> {
         if let Some(client) = &self.client {
             let position = format!("{} {source}", lines[0].0);
             let commits: Vec<_> =
-                transactions.iter().map(|writes| commit(client, self.args.game(), &position, writes)).collect();
+                transactions.iter().map(|writes| commit(client, self.args, &position, writes)).collect();
             let mut results = stream::iter(commits).buffer_unordered(CONCURRENT_MAX);
             while let Some((counts, rejected)) = results.next().await.transpose()? {
                 self.counts.stored += counts.stored;

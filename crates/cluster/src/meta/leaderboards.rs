@@ -48,7 +48,7 @@ impl MetaState {
     }
 
     fn set_leaderboards(&mut self, game: GameId, leaderboards: Vec<Leaderboard>) -> (MetaOutcome, Vec<RecordChange>) {
-        let declared = Leaderboards { leaderboards, revision: self.next.family.max(1) };
+        let declared = Leaderboards { leaderboards, revision: self.next.family.max(1), ..Leaderboards::default() };
         self.next.family = declared.revision + 1;
         self.leaderboards.insert(game, declared.clone());
         let record = LeaderboardsRecord { game: game.0, declared: Some(declared) };

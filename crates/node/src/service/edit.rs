@@ -118,6 +118,7 @@ fn transaction(request: &EditCellRequest, old: Option<&Value>, author: &str) -> 
         writes: vec![write],
         source: request.source_and_sink,
         sink: request.source_and_sink,
+        is_maintenance: true,
         ..TransactRequest::default()
     }
 }

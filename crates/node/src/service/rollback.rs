@@ -84,7 +84,7 @@ async fn roll_back(node: &Arc<Node>, request: RollbackPlayerRequest) -> Result<R
             return Ok(response);
         }
         let guard = erasure_guard(&transaction, erased);
-        let rejection = match node.writes().transact_unless_erased(transaction, guard).await? {
+        let rejection = match node.writes().transact_rollback(transaction, guard).await? {
             Ok(committed) => {
                 response.version = committed.version;
                 response.changes.iter_mut().for_each(|change| change.version = committed.version);
@@ -187,10 +187,15 @@ fn transaction(
     let mut writes: Vec<PlayerWrite> = plan.changes.chunks(MUTATIONS_MAX).map(write).collect();
     let mut preconditions = vec![unchanged];
     let mutations = writes.iter_mut().flat_map(|write| &mut write.mutations);
-    for (mutation, (change, written)) in mutations.zip(plan.changes.iter().zip(&plan.written)) {
+    for (mutation, ((change, written), entries)) in
+        mutations.zip(plan.changes.iter().zip(&plan.written).zip(&plan.entries))
+    {
         if !boards.iter().any(|board| board.is_score_cell(&change.family, &change.qualifier)) {
             continue;
         }
+        mutation.restored_entries.clone_from(entries);
+
+        // The rest is for a leaderboard whose history starts too late to have a restored entry.
         mutation.restored_from_ms = written.map(|written| written.millis().cast_signed());
         if let Some(difference) = summed_difference(change, boards) {
             mutation.change = Some(Change::Increment(difference));
@@ -311,8 +316,9 @@ mod tests {
     }
 
     fn planned(changes: Vec<CellChange>) -> Result<TransactRequest, NodeError> {
-        let plan =
-            RollbackPlan { written: vec![None; changes.len()], changes, row_version: 7, now: Hlc::from_millis(1_000) };
+        let written = vec![None; changes.len()];
+        let entries = vec![Vec::new(); changes.len()];
+        let plan = RollbackPlan { written, entries, changes, row_version: 7, now: Hlc::from_millis(1_000) };
         transaction(&RollbackPlayerRequest { player_id: "ann".into(), ..Default::default() }, &plan, &[])
     }
 
@@ -333,6 +339,7 @@ mod tests {
             let plan = RollbackPlan {
                 changes: vec![put("x", value::Kind::Int(1))],
                 written: vec![None],
+                entries: vec![Vec::new()],
                 row_version,
                 now: Hlc(9),
             };

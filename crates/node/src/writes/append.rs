@@ -209,6 +209,16 @@ pub(crate) fn check_json(mutations: &[Mutation]) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Fails if a client has set a field that only the node may set. The node knows whether every replica applies it.
+pub(super) fn refuse_server_fields(mutations: &[Mutation]) -> Result<(), NodeError> {
+    if mutations.iter().any(|mutation| mutation.is_maintenance || !mutation.restored_entries.is_empty()) {
+        let message = "only the server sets mutations.is_maintenance and mutations.restored_entries; set \
+                       is_maintenance on the transaction, or roll the player back";
+        return Err(NodeError::InvalidRequest(message.to_owned()));
+    }
+    Ok(())
+}
+
 /// Names and kinds of one event's properties.
 pub(crate) type EventKinds<'a> = Vec<(Cow<'a, str>, Profile)>;
 
@@ -541,6 +551,7 @@ impl Writes {
         let game = self.dispatcher.game(&request.game).await?;
         validate::change(&request)?;
         check_json(&request.mutations)?;
+        refuse_server_fields(&request.mutations)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
 

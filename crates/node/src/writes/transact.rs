@@ -4,16 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use galoo_cluster::transaction::{ABANDONED_MS, Coordinator, Plan, Step, Verdict};
 use galoo_proto::{
-    GameId, Hlc, ShardId,
+    ClusterVersion, GameId, Hlc, ShardId,
     command::{Mutated, Rejection},
     data::{MutateRequest, TransactRequest, Transacted},
     validate::{self, Invalid},
-    value::{Event, PlayerWrite},
+    value::{Event, Mutation, PlayerWrite, mutation::Change},
 };
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    append::{all_kinds, check_events, check_json},
+    append::{all_kinds, check_events, check_json, refuse_server_fields},
     idempotency,
 };
 use crate::{
@@ -33,6 +33,17 @@ type Completed = Result<Result<(Transacted, u64), Rejection>, NodeError>;
 struct Options {
     erased: Option<Hlc>,
     sequence: Option<u64>,
+    /// The mutations may have restored leaderboard entries.
+    is_rollback: bool,
+}
+
+/// Marks a mutation as maintenance, in the form that all replicas of a cluster at `version` apply alike.
+fn mark_as_maintenance(mutation: &mut Mutation, version: ClusterVersion) {
+    if version >= ClusterVersion::V5 {
+        mutation.is_maintenance = true;
+    } else if !matches!(mutation.change, Some(Change::Delete(_) | Change::DeleteFamily(_) | Change::DeleteRow(_))) {
+        mutation.skips_periodic_leaderboards = true;
+    }
 }
 
 impl Writes {
@@ -53,16 +64,15 @@ impl Writes {
         Ok(self.run_transaction(request, default_time_ms, Options::default()).await?.map(|(transacted, _)| transacted))
     }
 
-    /// Like [`Self::transact`]. If `erased` is given, it is a precondition: the time of the last erasure in the first
-    /// player's shard.
-    pub(crate) async fn transact_unless_erased(
+    /// Like [`Self::transact`], for a rollback. If `erased` is given, it is a precondition: the time of the last
+    /// erasure in the first player's shard.
+    pub(crate) async fn transact_rollback(
         self: &Arc<Self>,
         request: TransactRequest,
         erased: Option<Hlc>,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        let completed = self
-            .run_transaction(request, self.clock.cluster_time_ms().cast_signed(), Options { erased, sequence: None })
-            .await?;
+        let options = Options { erased, sequence: None, is_rollback: true };
+        let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), options).await?;
         Ok(completed.map(|(transacted, _)| transacted))
     }
 
@@ -76,7 +86,7 @@ impl Writes {
         request: TransactRequest,
         sequence: u64,
     ) -> Result<Result<Transacted, Rejection>, NodeError> {
-        let options = Options { erased: None, sequence: Some(sequence) };
+        let options = Options { sequence: Some(sequence), ..Options::default() };
         let completed = self.run_transaction(request, self.clock.cluster_time_ms().cast_signed(), options).await?;
         Ok(completed.map(|(transacted, _)| transacted))
     }
@@ -105,7 +115,7 @@ impl Writes {
         self: &Arc<Self>,
         mut request: TransactRequest,
         default_time_ms: i64,
-        Options { erased, sequence }: Options,
+        Options { erased, sequence, is_rollback }: Options,
     ) -> Completed {
         let deadline = Instant::now() + DEADLINE;
         let game = self.dispatcher.game(&request.game).await?;
@@ -115,6 +125,8 @@ impl Writes {
         }
         self.activity.count_operations(&game, request.writes.iter().map(|write| write.player_id.as_str()));
 
+        // The hash omits this field, so that a client of any release can resume an import.
+        let is_maintenance = std::mem::take(&mut request.is_maintenance);
         // This comes before the events get default times, which differ between retries.
         let key = match sequence {
             Some(sequence) => Some(idempotency::in_sequence(&request, sequence)),
@@ -122,6 +134,13 @@ impl Writes {
         };
         for write in &mut request.writes {
             check_json(&write.mutations)?;
+            if !is_rollback {
+                refuse_server_fields(&write.mutations)?;
+            }
+            if is_maintenance {
+                let version = self.local.cluster_version();
+                write.mutations.iter_mut().for_each(|mutation| mark_as_maintenance(mutation, version));
+            }
             idempotency::stamp_events(&mut write.events, default_time_ms);
         }
 

@@ -4,7 +4,7 @@ use galoo_node::{NodeError, service::RequestContext};
 use galoo_proto::{
     Token,
     data::{
-        ReadLeaderboardRequest,
+        ReadLeaderboardRequest, TransactRequest,
         read_leaderboard_request::{Query, Top},
     },
     leaderboard::END_EVENT_PLAYER,
@@ -17,7 +17,7 @@ use galoo_proto::{
 
 use crate::{
     harness::{Cluster, TestNode, wait_until},
-    requests::{FAMILY, GAME, QUALIFIER, put_score},
+    requests::{FAMILY, GAME, QUALIFIER, increment_scores, put_score},
 };
 
 fn definition(name: &str, mode: Mode) -> Leaderboard {
@@ -124,6 +124,46 @@ fn each_period_has_one_end_event_across_a_failover() {
     }
     let starts = wait_until("more periods end", || Some(ended_periods(survivor)).filter(|all| all.len() > before + 1));
     assert!(starts.windows(2).all(|pair| pair[1] == pair[0] + 1_000), "{starts:?}");
+}
+
+#[test]
+fn an_edit_enters_no_player_in_a_season() {
+    let cluster = Cluster::with_game(1, 1);
+    let node = &cluster[0];
+    let season = Leaderboard {
+        period: Period::Season.into(),
+        season_length_ms: 3_000_000_000_000,
+        ..definition("season", Mode::Best)
+    };
+    node.run(node.catalog().create_leaderboard(GAME, season)).expect("the leaderboard is created");
+    create(node, "now", Mode::Latest);
+    let request = galoo_proto::admin::EditCellRequest {
+        game: GAME.into(),
+        player_id: "ann".into(),
+        family: FAMILY.into(),
+        qualifier: QUALIFIER.into(),
+        value: Some(galoo_proto::value::Value { kind: Some(Kind::Int(7)) }),
+        reason: "ticket 7".into(),
+        ..Default::default()
+    };
+    node.run(node.service.edit_cell(request, "user sam")).expect("commits");
+    assert_eq!(top(node, "now"), ["1 ann 7"]);
+    assert!(top(node, "season").is_empty());
+}
+
+#[test]
+fn a_client_marks_maintenance_only_on_the_transaction_and_a_retry_may_omit_it() {
+    let cluster = Cluster::with_game(1, 1);
+    let node = &cluster[0];
+    let mut request = TransactRequest { idempotency_key: "k".into(), ..increment_scores(&["ann".to_owned()]) };
+    for is_maintenance in [false, true] {
+        let committed = node.run(node.writes().transact(TransactRequest { is_maintenance, ..request.clone() }));
+        assert_eq!(committed.expect("responds").expect("commits").duplicate, is_maintenance);
+    }
+
+    request.writes[0].mutations[0].restored_entries.push(Default::default());
+    let error = node.run(node.writes().transact(request)).expect_err("is refused");
+    assert!(error.to_string().contains("only the server"), "{error}");
 }
 
 #[test]

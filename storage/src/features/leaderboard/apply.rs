@@ -21,7 +21,10 @@ use galoo_proto::{
     },
 };
 
-use self::{entries::Target, writes::entry_expiry};
+use self::{
+    entries::{Cause, Target},
+    writes::entry_expiry,
+};
 use crate::{
     Result,
     cell::{CurrentCell, Version},
@@ -49,7 +52,7 @@ impl ApplyBatch {
         let mut nodes = ChangedNodes::new(self.format);
         for board in 0..self.leaderboards.boards.len() {
             for target in self.stored_targets(board) {
-                self.remove_entries_of(&mut nodes, target, player, None)?;
+                self.remove_entries_of(&mut nodes, target, player, None, Cause::Erasure)?;
             }
         }
         self.store_leaderboard_nodes(nodes);
@@ -76,18 +79,35 @@ impl ApplyBatch {
         let mut removed = 0;
         for target in self.stored_targets(board) {
             if remove.period.is_none_or(|period| period == target.period) {
-                removed += self.remove_entries_of(&mut nodes, target, player, remove.partition.as_deref())?;
+                removed +=
+                    self.remove_entries_of(&mut nodes, target, player, remove.partition.as_deref(), Cause::Removal)?;
             }
         }
         self.store_leaderboard_nodes(nodes);
         Ok(Outcome { result: Some(outcome::Result::LeaderboardEntriesRemoved(removed)) })
     }
 
-    /// Replaces the declarations, unless the shard has the same or a newer revision.
+    /// Replaces the declarations, unless the shard has the same or a newer revision, and starts the history of entries
+    /// if the command enables it.
     pub(crate) fn declare_leaderboards(&mut self, declared: Leaderboards) -> Result<Outcome> {
-        if declared.revision <= self.leaderboards.revision {
-            return Ok(done(false));
+        let keeps_history = declared.keeps_history;
+        let mut changed = declared.revision > self.leaderboards.revision;
+        if changed {
+            self.replace_leaderboards(declared)?;
         }
+        for board in &mut self.leaderboards.boards {
+            if keeps_history && board.history_from.is_none() {
+                board.history_from = Some(self.hlc);
+                changed = true;
+            }
+        }
+        if changed {
+            self.store_leaderboards();
+        }
+        Ok(done(changed))
+    }
+
+    fn replace_leaderboards(&mut self, declared: Leaderboards) -> Result<()> {
         let mut former = std::mem::take(&mut self.leaderboards.boards);
         for definition in declared.leaderboards {
             let board = match former.iter().position(|board| board.definition.id == definition.id) {
@@ -100,8 +120,7 @@ impl ApplyBatch {
             self.delete_leaderboard_periods(dropped.definition.id, u64::MAX);
         }
         self.leaderboards.revision = declared.revision;
-        self.store_leaderboards();
-        Ok(done(true))
+        Ok(())
     }
 
     fn new_leaderboard(&self, definition: Leaderboard) -> Result<Board> {
@@ -115,6 +134,7 @@ impl ApplyBatch {
             periods: Vec::new(),
             ended_before: 0,
             ends: Vec::new(),
+            history_from: None,
             definition,
         })
     }
@@ -157,7 +177,10 @@ impl ApplyBatch {
             }
         }
         self.store_leaderboard_nodes(nodes);
-        self.leaderboards.boards[board].backfill_from = step.next;
+        let state = &mut self.leaderboards.boards[board];
+        state.backfill_from = step.next;
+        // The entries of this step have no earlier state.
+        state.history_from = state.history_from.and(Some(self.hlc));
         self.store_leaderboards();
         Ok(true)
     }

@@ -45,6 +45,14 @@ impl Score {
         }
     }
 
+    pub(crate) fn value(self) -> Value {
+        let kind = match self {
+            Self::Int(int) => Kind::Int(int),
+            Self::Float(float) => Kind::Float(float),
+        };
+        Value { kind: Some(kind) }
+    }
+
     fn nearest(self) -> f64 {
         match self {
             Self::Int(int) => int as f64,
@@ -62,6 +70,16 @@ impl Score {
             return Self::Int(sum);
         }
         Self::Float((self.nearest() + other.nearest()).clamp(f64::MIN, f64::MAX))
+    }
+
+    /// Subtracts a score, with the overflow rules of [`Self::plus`].
+    pub(crate) fn minus(self, other: Self) -> Self {
+        if let (Self::Int(left), Self::Int(right)) = (self, other)
+            && let Some(difference) = left.checked_sub(right)
+        {
+            return Self::Int(difference);
+        }
+        self.plus(Self::Float(-other.nearest()))
     }
 
     /// Returns a number that is lower for a better score. Its low 48 bits are 0.
@@ -170,11 +188,7 @@ pub(super) fn decode_metadata(row: &[u8]) -> Result<Value> {
 /// Converts a sort key to the entry that reads return, without its metadata.
 pub(super) fn ranked(key: &[u8], definition: &Leaderboard, rank: u64) -> Result<LeaderboardEntry> {
     let SortKey { partition, standing: Standing { score, achieved_ms }, player } = SortKey::parse(key, definition)?;
-    let kind = match score {
-        Score::Int(int) => Kind::Int(int),
-        Score::Float(float) => Kind::Float(float),
-    };
-    let score = Some(Value { kind: Some(kind) });
+    let score = Some(score.value());
     let achieved_ms = achieved_ms.cast_signed();
     Ok(LeaderboardEntry { rank, player_id: player, score, achieved_ms, partition, metadata: None })
 }
@@ -248,6 +262,8 @@ mod tests {
     fn sums_never_wrap() {
         assert_eq!(Int(2).plus(Int(-3)), Int(-1));
         assert_eq!(Int(2).plus(Float(0.5)), Float(2.5));
+        assert_eq!(Int(2).minus(Int(3)), Int(-1));
+        assert_eq!(Int(0).minus(Int(i64::MIN)), Float(i64::MAX as f64));
         assert_eq!(Int(i64::MAX).plus(Int(1)), Float(i64::MAX as f64));
         assert_eq!(Float(f64::MAX).plus(Float(f64::MAX)), Float(f64::MAX));
     }

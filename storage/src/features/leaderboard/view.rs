@@ -15,6 +15,11 @@ impl View {
         Ok(self.boards()?.boards.into_iter().map(|board| board.definition).collect())
     }
 
+    /// Returns whether all leaderboards of the shard keep the history of their entries.
+    pub fn leaderboards_keep_history(&self) -> Result<bool> {
+        Ok(self.boards()?.boards.iter().all(|board| board.history_from.is_some()))
+    }
+
     pub(crate) fn boards(&self) -> Result<Boards> {
         Boards::read(self.reader(), self.keyspace)
     }

@@ -56,7 +56,8 @@ impl Tombstones<'_> {
                     self.view.former_cell(cell)?
                 }
             };
-            if let Some(tombstone) = tombstone {
+            // A scan across players also passes the history of their leaderboard entries.
+            if let Some(tombstone) = tombstone.filter(|_| !key::is_past_entry(cell)) {
                 return Ok(Some((cell.to_vec(), tombstone)));
             }
         }

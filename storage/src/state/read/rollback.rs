@@ -1,18 +1,20 @@
 //! Computes the changes that restore a player's cells to a past time.
 //!
 //! A restored value keeps its original expiry time. A value that would have expired by now is restored as absent.
+//!
+//! A cell that has its past value again still counts as changed if one of its leaderboard entries differs.
 
 use galoo_proto::{
     Hlc,
     admin::{CellChange, cell_change::Kind},
-    value::Value,
+    value::{RestoredEntry, Value},
 };
 use prost::Message;
 
 use super::history::{cell_names, expiry_ms};
 use crate::{
     Error, Result,
-    cell::CurrentCell,
+    cell::{CurrentCell, Version},
     engine::Direction,
     key::{self, Selection},
     view::View,
@@ -29,6 +31,8 @@ pub struct RollbackPlan {
     pub changes: Vec<CellChange>,
     /// For each change, the time at which the restored value was written.
     pub written: Vec<Option<Hlc>>,
+    /// For each change, the leaderboard entries to restore with it.
+    pub entries: Vec<Vec<RestoredEntry>>,
     /// The version of the whole row from which the changes were computed, or 0 if the row has no cells.
     pub row_version: u64,
     /// The time at which expiry was judged.
@@ -65,6 +69,8 @@ impl View {
         let mut rows = self.cells_since(to, &range.start..&range.end, Direction::Forward)?;
         let mut changes = Vec::new();
         let mut written = Vec::new();
+        let mut entries = Vec::new();
+        let boards = self.boards()?;
         while let Some((cell, row)) = rows.next()? {
             let CurrentCell { version, values } = CurrentCell::decode(row)?;
             if version <= to {
@@ -80,12 +86,16 @@ impl View {
                 }
             };
             let (target, written_at) = target.filter(|(content, _)| is_live(content)).unzip();
-            if is_same(current.as_ref(), target.as_ref()) {
+            let (family, qualifier) = cell_names(cell)?;
+            let restored = target.clone().zip(written_at).map(|((value, expires), at)| Version { at, expires, value });
+            let (past_entries, has_changed_entry) =
+                self.entries_at(&boards, player, (family.as_str(), qualifier.as_str()), to, restored.as_ref())?;
+            if is_same(current.as_ref(), target.as_ref()) && !has_changed_entry {
                 continue;
             }
-            let (family, qualifier) = cell_names(cell)?;
             let kind = if target.is_some() { Kind::Put } else { Kind::Delete };
             written.push(written_at);
+            entries.push(past_entries);
             changes.push(CellChange {
                 family,
                 qualifier,
@@ -96,6 +106,6 @@ impl View {
                 new_value: target.map(|(value, _)| value),
             });
         }
-        Ok(RollbackPlan { changes, written, row_version: self.row_version(player)?.0, now: self.now })
+        Ok(RollbackPlan { changes, written, entries, row_version: self.row_version(player)?.0, now: self.now })
     }
 }

@@ -204,6 +204,7 @@ impl DataRequest for TransactRequest {
         token.check_game(&self.game)?;
         let is_marked = self.source || self.sink || !self.sources.is_empty() || !self.sinks.is_empty();
         forbid(is_marked, "mark a write as a source or a sink")?;
+        forbid(self.is_maintenance, "change how a write counts in leaderboards")?;
         for write in &self.writes {
             token.check_write(&write.player_id, &write.preconditions, &write.mutations, &write.events)?;
         }

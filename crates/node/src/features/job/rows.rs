@@ -183,6 +183,8 @@ impl GameJobs {
 
     fn request(&self, program: &Program, mut writes: Vec<PlayerWrite>) -> TransactRequest {
         for mutation in writes.iter_mut().flat_map(|write| &mut write.mutations) {
+            // A new kind or expiry is never play, but as maintenance it must reach the entries that mirror the cell.
+            mutation.skips_periodic_leaderboards &= !program.is_maintenance;
             mutation.skips_periodic_leaderboards |= program.skips_periodic_leaderboards;
         }
         TransactRequest {
@@ -192,6 +194,7 @@ impl GameJobs {
             sink: program.sink,
             sources: program.sources.clone(),
             sinks: program.sinks.clone(),
+            is_maintenance: program.is_maintenance,
             ..TransactRequest::default()
         }
     }

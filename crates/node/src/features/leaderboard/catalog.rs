@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    GameId,
+    ClusterVersion, GameId,
     admin::{DeclareLeaderboardResponse, LeaderboardStatus},
     command::command::Body,
     leaderboard,
@@ -21,6 +21,11 @@ use crate::{Catalog, NodeError, blocking, catalog::declaration::Declaration};
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Interval between checks of the backfill.
 const READY_POLL: Duration = Duration::from_millis(50);
+
+/// Returns the command that gives a shard `declared`, in a cluster at `version`.
+fn declaration(declared: &value::Leaderboards, version: ClusterVersion) -> Body {
+    Body::DeclareLeaderboards(value::Leaderboards { keeps_history: version >= ClusterVersion::V5, ..declared.clone() })
+}
 
 impl Declaration for value::Leaderboards {
     fn limited(_: &meta_command::Body) -> &'static str {
@@ -42,8 +47,10 @@ impl Declaration for value::Leaderboards {
 
     fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {
         let Some(declared) = meta.leaderboards(game) else { return Ok(Vec::new()) };
-        let is_behind = view.leaderboards_revision()? < declared.revision;
-        Ok(is_behind.then(|| Body::DeclareLeaderboards(declared.clone())).into_iter().collect())
+        let version = meta.cluster_version();
+        let is_behind = view.leaderboards_revision()? < declared.revision
+            || (version >= ClusterVersion::V5 && !view.leaderboards_keep_history()?);
+        Ok(is_behind.then(|| declaration(declared, version)).into_iter().collect())
     }
 }
 
@@ -142,7 +149,7 @@ impl Catalog {
         name: &str,
         change: meta_command::Body,
     ) -> Result<value::Leaderboards, NodeError> {
-        let commands = |all: &value::Leaderboards| vec![Body::DeclareLeaderboards(all.clone())];
+        let commands = |all: &value::Leaderboards| vec![declaration(all, self.local.cluster_version())];
         self.commit_and_propagate(game, name, change, commands).await
     }
 }

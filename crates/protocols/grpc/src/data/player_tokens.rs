@@ -80,11 +80,11 @@ mod tests {
             "Mutation",
             "family qualifier put delete increment min max merge_patch append set_add set_remove delete_family \
              delete_row floor ceiling clamp ttl_ms expires_at_ms keep_expiry skips_periodic_leaderboards summand \
-             restored_from_ms",
+             restored_from_ms is_maintenance restored_entries",
         ),
         ("PlayerWrite", "player_id preconditions mutations events"),
         ("Precondition", "family qualifier equals absent exists version last_write within"),
-        ("TransactRequest", "game writes idempotency_key source sink sources sinks omit_put_values"),
+        ("TransactRequest", "game writes idempotency_key source sink sources sinks omit_put_values is_maintenance"),
         ("WatchRequest", "game player_ids families cursor start until_now limit"),
     ];
 

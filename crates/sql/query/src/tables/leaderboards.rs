@@ -289,7 +289,11 @@ mod tests {
         let family = "s".to_owned();
         let qualifier = "score".to_owned();
         let board = Leaderboard { id: 1, name, family, qualifier, ..Leaderboard::default() };
-        world.apply(Body::DeclareLeaderboards(value::Leaderboards { leaderboards: vec![board], revision: 1 }));
+        world.apply(Body::DeclareLeaderboards(value::Leaderboards {
+            leaderboards: vec![board],
+            revision: 1,
+            keeps_history: false,
+        }));
         for (player, score) in [("cid", 5), ("ann", 5), ("bob", 9), ("cid", 1), ("dan", 2)] {
             world.put(player, &[("s", "score", score)]);
         }
@@ -334,7 +338,7 @@ mod tests {
             metadata_qualifier: "car".to_owned(),
             ..Leaderboard::default()
         });
-        world.apply(Body::DeclareLeaderboards(value::Leaderboards { leaderboards, revision: 2 }));
+        world.apply(Body::DeclareLeaderboards(value::Leaderboards { leaderboards, revision: 2, keeps_history: false }));
         for (player, zone, score) in [("ann", 7, 1), ("bob", 7, 2), ("cid", 8, 3)] {
             world.put(player, &[("z", "score", score), ("z", "zone", zone), ("z", "car", 10 * score)]);
         }

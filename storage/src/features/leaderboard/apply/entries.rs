@@ -6,8 +6,10 @@ use crate::{
     Result,
     cell::NEVER,
     engine::Family,
+    key,
     leaderboard::{
         entry::{Entry, EntryId, SortKey},
+        history::{self, EntryAddress},
         layout::Index,
         tree::ChangedNodes,
         unix_ms,
@@ -20,6 +22,17 @@ use crate::{
 pub(super) struct Target {
     pub(super) board: usize,
     pub(super) period: u64,
+}
+
+/// The cause of an entry's change, which selects its row in the [history].
+#[derive(Clone, Copy)]
+pub(super) enum Cause {
+    /// A write of the player's cells.
+    Write,
+    /// An operator removes the entry.
+    Removal,
+    /// The player is erased, along with the history.
+    Erasure,
 }
 
 impl ApplyBatch {
@@ -53,6 +66,7 @@ impl ApplyBatch {
         target: Target,
         player: &str,
         partition: Option<&str>,
+        cause: Cause,
     ) -> Result<u64> {
         let entries: Vec<Entry> = if self.leaderboards.boards[target.board].definition.partition_by_qualifier {
             let rows = self.rows_of(Family::Producers, &self.leaderboard_index(target, player).entries_of(player))?;
@@ -68,10 +82,39 @@ impl ApplyBatch {
             if partition.is_none() || partition == key.partition.as_deref() {
                 let id = EntryId::new(definition, player, key.partition.as_deref());
                 removed += u64::from(entry.expires > self.hlc);
+                self.record_entry(target, id, Some(&entry), cause)?;
                 self.replace_leaderboard_entry(nodes, target, id, Some(entry), None)?;
             }
         }
         Ok(removed)
+    }
+
+    /// Adds the stored entry `old` to the history, before it or its metadata changes.
+    pub(super) fn record_entry(
+        &mut self,
+        target: Target,
+        id: EntryId<'_>,
+        old: Option<&Entry>,
+        cause: Cause,
+    ) -> Result<()> {
+        let board = &self.leaderboards.boards[target.board];
+        if board.history_from.is_none() {
+            return Ok(());
+        }
+        let definition = &board.definition;
+        let address = EntryAddress { keyspace: self.keyspace, definition, period: target.period, id };
+        let row_key = key::past(&address.history_prefix(), self.hlc);
+        let row = match cause {
+            Cause::Write => {
+                let live = old.filter(|old| old.expires > self.hlc);
+                let state = address.state(live, |key| self.get(Family::Producers, key))?;
+                history::write_row(self.hlc, &state, live.map_or(NEVER, |live| live.expires))
+            }
+            Cause::Removal => history::removal_row(self.hlc),
+            Cause::Erasure => return Ok(()),
+        };
+        self.put(Family::History, row_key, row);
+        Ok(())
     }
 
     /// Replaces the stored entry `old`. The caller must store `nodes` before the command ends.

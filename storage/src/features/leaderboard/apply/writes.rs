@@ -3,6 +3,9 @@
 //! Until the backfill has passed a player, the player's entry mirrors the cell in every mode. The leaderboard thus
 //! starts from the value that the cell has at that moment, however writes and backfill steps interleave.
 //!
+//! A maintenance write is not a result of play. In a leaderboard with periods, it can only delete an entry or update
+//! one that mirrors the cell. A rollback carries the entries that it restores ([`crate::leaderboard::history`]).
+//!
 //! A write of an invalid partition or of oversized metadata is rejected. Such a value can still precede the
 //! leaderboard, in a cell or in a prepared transaction, and then counts as absent. Rejection details are replicated
 //! state and must not change.
@@ -22,7 +25,10 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use super::{entries::Target, live_version_in};
+use super::{
+    entries::{Cause, Target},
+    live_version_in,
+};
 use crate::{
     Result,
     cell::{NEVER, Version},
@@ -60,6 +66,13 @@ fn reaches(mutation: &Mutation, definition: &Leaderboard) -> bool {
     !mutation.skips_periodic_leaderboards || definition.period() == Period::AllTime
 }
 
+/// Returns whether a write counts for a player who has an entry, or who has none.
+fn counts(definition: &Leaderboard, write: &CellWrite<'_>, has_entry: bool) -> bool {
+    let is_deletion = write.value.is_none();
+    let is_mirrored = definition.mode() == Mode::Latest && has_entry;
+    !write.mutation.is_maintenance || definition.period() == Period::AllTime || is_deletion || is_mirrored
+}
+
 /// Returns the operand of a `min` or `max` that has lost against the cell's number.
 fn losing_operand(write: &CellWrite<'_>) -> Option<Score> {
     match &write.mutation.change {
@@ -68,8 +81,15 @@ fn losing_operand(write: &CellWrite<'_>) -> Option<Score> {
     }
 }
 
-/// Returns a player's score after a write to the cell.
-fn next_score(definition: &Leaderboard, mode: Mode, score: Option<Score>, write: &CellWrite<'_>) -> Option<Score> {
+/// Returns a player's score after a write to the cell. `replaced` is the cell's previous number, which only a
+/// maintenance write to a sum needs.
+fn next_score(
+    definition: &Leaderboard,
+    mode: Mode,
+    score: Option<Score>,
+    replaced: Option<Score>,
+    write: &CellWrite<'_>,
+) -> Option<Score> {
     let written = write.value.and_then(Score::of);
     let position = |score: &Score| score.position(definition.order());
     match (mode, &write.mutation.change) {
@@ -85,7 +105,12 @@ fn next_score(definition: &Leaderboard, mode: Mode, score: Option<Score>, write:
         (Mode::Sum, Some(Change::Increment(by))) => score.into_iter().chain([Score::Int(*by)]).reduce(Score::plus),
         (Mode::Sum, _) => {
             let summand = write.mutation.summand.map(|summand| Value { kind: Some(Kind::Float(summand)) });
-            score.into_iter().chain(summand.as_ref().and_then(Score::of).or(written)).reduce(Score::plus)
+            // The sum already has the number that maintenance replaces.
+            let added = match replaced.filter(|_| write.mutation.is_maintenance && score.is_some()) {
+                Some(replaced) => written.map(|written| written.minus(replaced)),
+                None => written,
+            };
+            score.into_iter().chain(summand.as_ref().and_then(Score::of).or(added)).reduce(Score::plus)
         }
     }
 }
@@ -184,7 +209,7 @@ impl ApplyBatch {
             if (may_move || !scores.is_empty())
                 && let Some(target) = self.leaderboard_target(board, self.hlc)
             {
-                self.update_entry(&mut nodes, target, EntryId { player, qualifier: None }, &scores, changed)?;
+                self.update_entry(&mut nodes, target, EntryId { player, qualifier: None }, &scores, changed, false)?;
             }
         }
         self.store_leaderboard_nodes(nodes);
@@ -216,15 +241,27 @@ impl ApplyBatch {
         let Some(target) = self.leaderboard_target(board, self.hlc) else { return Ok(()) };
         // The deleted cells do not list all entries, because an entry can outlive the expiry of its cell.
         if is_cleared {
-            self.remove_entries_of(nodes, target, player, None)?;
+            // An entry has one history row per write. The removal replaces this one if the entry exists.
+            for qualifier in scores.keys().copied() {
+                self.record_entry(target, EntryId { player, qualifier: Some(qualifier) }, None, Cause::Write)?;
+            }
+            self.remove_entries_of(nodes, target, player, None, Cause::Write)?;
         }
         for (qualifier, scores) in scores {
-            self.update_entry(nodes, target, EntryId { player, qualifier: Some(qualifier) }, &scores, changed)?;
+            self.update_entry(
+                nodes,
+                target,
+                EntryId { player, qualifier: Some(qualifier) },
+                &scores,
+                changed,
+                is_cleared,
+            )?;
         }
         Ok(())
     }
 
     /// Applies the writes to an entry's score cell, if any, and moves the entry to its current partition.
+    /// `is_recorded` means that the history already has the entry's state before this command.
     fn update_entry(
         &mut self,
         nodes: &mut ChangedNodes,
@@ -232,6 +269,7 @@ impl ApplyBatch {
         id: EntryId<'_>,
         scores: &[&CellWrite<'_>],
         changed: &[ChangedCell],
+        is_recorded: bool,
     ) -> Result<()> {
         let state = &self.leaderboards.boards[target.board];
         let definition = &state.definition;
@@ -247,12 +285,35 @@ impl ApplyBatch {
             live.map(|old| SortKey::parse(&old.sort_key, definition)).transpose()?.map(|key| key.standing);
         let mut expires = live.map_or(NEVER, |old| old.expires);
         let mut has_counted = false;
+        let mut restored_metadata = None;
+        let mut cell_score = None;
+        if mode == Mode::Sum && scores.iter().any(|write| write.mutation.is_maintenance) {
+            let qualifier = id.qualifier.unwrap_or(definition.qualifier.as_str());
+            let stored = self.live_version(id.player, &definition.family, qualifier, &[])?;
+            cell_score = stored.and_then(|stored| Score::of(&stored.value));
+        }
         for write in scores {
+            let replaced = std::mem::replace(&mut cell_score, write.value.and_then(Score::of));
+            let restored = write.mutation.restored_entries.iter().find(|entry| entry.leaderboard == definition.id);
+            if let Some(restored) = restored {
+                // The period may have ended since the rollback was planned, and its result is then final.
+                if restored.period == target.period {
+                    let score = restored.score.as_ref().and_then(Score::of);
+                    standing = score.map(|score| Standing { score, achieved_ms: restored.achieved_ms });
+                    expires = entry_expiry(definition, target.period, write.expires);
+                    restored_metadata = definition.has_metadata().then_some(restored.metadata.as_ref());
+                }
+                continue;
+            }
+            if !counts(definition, write, standing.is_some()) {
+                continue;
+            }
+
             let predates_period = write.mutation.restored_from_ms.is_some_and(|written_ms| {
                 definition.period_ms(target.period).is_some_and(|period_ms| written_ms < period_ms.start)
             });
             let previous_score = standing.map(|previous| previous.score);
-            let score = next_score(definition, mode, previous_score, write).filter(|_| !predates_period);
+            let score = next_score(definition, mode, previous_score, replaced, write).filter(|_| !predates_period);
             let position = score.map(|score| score.position(order));
             let same = standing.filter(|previous| position == Some(previous.score.position(order)));
             let achieved_ms = same.map_or(self.hlc.millis(), |previous| previous.achieved_ms);
@@ -267,11 +328,25 @@ impl ApplyBatch {
             };
         }
 
-        let Some(standing) = standing else { return self.replace_leaderboard_entry(nodes, target, id, old, None) };
-        let partition = self.partition_of_entry(definition, id, changed)?;
-        let new = Entry { expires, sort_key: standing.sort_key(order, partition.as_deref(), id.player) };
-        self.replace_leaderboard_entry(nodes, target, id, old, Some(new))?;
-        if has_counted { self.capture_metadata(target, id, changed) } else { Ok(()) }
+        let mut new = None;
+        if let Some(standing) = standing {
+            let partition = self.partition_of_entry(definition, id, changed)?;
+            new = Some(Entry { expires, sort_key: standing.sort_key(order, partition.as_deref(), id.player) });
+        }
+        let sets_metadata = new.is_some() && definition.has_metadata() && (has_counted || restored_metadata.is_some());
+        // A move to another partition needs no history, because a restored entry follows the partition's cell.
+        if !is_recorded && !scores.is_empty() && (old != new || sets_metadata) {
+            self.record_entry(target, id, old.as_ref(), Cause::Write)?;
+        }
+        self.replace_leaderboard_entry(nodes, target, id, old, new)?;
+        if !sets_metadata {
+            return Ok(());
+        }
+        match restored_metadata {
+            Some(metadata) => self.store_metadata(target, id, metadata),
+            None => self.capture_metadata(target, id, changed)?,
+        }
+        Ok(())
     }
 
     /// Returns a player's entry if it is that of the cell's replaced value, as it usually is in the mode `latest`.
@@ -317,12 +392,16 @@ impl ApplyBatch {
         }
         let qualifier = definition.metadata_qualifier_for(id.qualifier.unwrap_or(definition.qualifier.as_str()));
         let cell = self.live_version(id.player, &definition.metadata_family, qualifier, changed)?;
+        self.store_metadata(target, id, cell.map(|cell| cell.value).filter(fits_metadata).as_ref());
+        Ok(())
+    }
+
+    fn store_metadata(&mut self, target: Target, id: EntryId<'_>, metadata: Option<&Value>) {
         let key = self.leaderboard_index(target, id.player).metadata_key(id);
-        match cell.filter(|cell| fits_metadata(&cell.value)) {
-            Some(cell) => self.set(Family::Producers, key, cell.value.encode_to_vec()),
+        match metadata {
+            Some(metadata) => self.set(Family::Producers, key, metadata.encode_to_vec()),
             None => self.unset(Family::Producers, key),
         }
-        Ok(())
     }
 
     /// Returns the value that a cell has after `changed`, which are not stored yet.

@@ -115,6 +115,7 @@ fn a_write_has_no_producer_source_or_sink() {
         (|request| request.sink = true, "sink"),
         (|request| request.sources.push("gold".into()), "source"),
         (|request| request.sinks.push("gold".into()), "sink"),
+        (|request| request.is_maintenance = true, "leaderboards"),
     ];
     assert_cases(transact(write()), |request| request, cases);
 }

@@ -27,7 +27,8 @@ pub(in crate::write) struct JobDefinition {
 
 impl Default for JobDefinition {
     fn default() -> Self {
-        let options = Box::new(Program { rows_per_second: ROWS_PER_SECOND_DEFAULT, ..Program::default() });
+        let options =
+            Box::new(Program { rows_per_second: ROWS_PER_SECOND_DEFAULT, is_maintenance: true, ..Program::default() });
         Self { name: None, if_not_exists: false, is_dry_run: false, options }
     }
 }
@@ -107,6 +108,7 @@ pub(in crate::write) fn definition(rest: &mut Tokens<'_>) -> Result<Option<JobDe
         sources: invariants(&mut given, "sources"),
         sinks: invariants(&mut given, "sinks"),
         skips_periodic_leaderboards: flag(&mut given, "skip_periodic_leaderboards")?,
+        is_maintenance: !flag(&mut given, "count_as_play")?,
         ..Program::default()
     });
     given.finish()?;
