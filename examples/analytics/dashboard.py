@@ -22,7 +22,7 @@ PLATFORMS = ["console", "mobile", "pc"]
 DAYS = 14
 SALE_DAY = 7
 
-# The page reads a rollup, so a refresh does not scan the events. Above 1,024 players a day, `players` is an estimate.
+# The page reads a rollup, so a refresh does not scan the events.
 DAILY = """CREATE ROLLUP daily AS
            SELECT time_bucket('1 day', event_time) AS bucket, platform,
                   count(DISTINCT player_id) AS players, sum(cents) AS cents

@@ -12,7 +12,7 @@ import { text } from "../values/json";
 import { literal } from "../values/sql";
 import { duration } from "../values/time";
 
-const ROLLUPS = `SELECT table_name, bucket, kept_for, events_behind, late_events, statement, type_change
+const ROLLUPS = `SELECT table_name, bucket, kept_for, events_behind, late_events, statement, type_change, approximate
   FROM galoo.rollups ORDER BY 1`;
 const TONES: Record<string, Tone> = {
   running: "good",
@@ -116,6 +116,7 @@ export function PipelinesPage({ game }: PageProps): VNode {
                         <LongText value={text(row[5])} />
                       </code>
                       {row[6] && <p class="notice warn">{text(row[6])}</p>}
+                      {row[7] && <p>Approximate: {text(row[7])}</p>}
                     </>
                   ),
                   "wide",

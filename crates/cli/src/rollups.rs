@@ -78,6 +78,7 @@ async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
                 "covered": rollup.covered,
                 "events": rollup.events,
                 "other": rollup.other,
+                "approximate": rollup.approximate,
                 "statement": rollup.statement,
                 "type_change": rollup.type_change,
             })
@@ -92,9 +93,9 @@ async fn list(game: &str, connection: &Connection) -> Result<(), Failure> {
     let rows = response.rollups.into_iter().map(|rollup| {
         let covered = format!("{} of {}", rollup.covered, rollup.events);
         let other = rollup.other.map_or_else(String::new, |other| other.to_string());
-        vec![rollup.name, rollup.tables.join(", "), covered, other, rollup.statement]
+        vec![rollup.name, rollup.tables.join(", "), covered, other, rollup.approximate.join(", "), rollup.statement]
     });
-    output::table(&["rollup", "tables", "events materialized", "in overflow group", "statement"], rows)
+    output::table(&["rollup", "tables", "events materialized", "in overflow group", "approximate", "statement"], rows)
 }
 
 async fn watch(request: WatchRollupRequest, connection: &Connection) -> Result<(), Failure> {

@@ -222,6 +222,33 @@ fn alter_rollup_adds_aggregates() {
     assert!(server.stop().success());
 }
 
+/// The players are spread over the game's shards.
+#[test]
+fn distinct_players_are_exact_and_estimates_are_listed() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut events = String::new();
+    for at in 0..6_000 {
+        writeln!(events, r#"{{"player_id":"p{}","ts_ms":{at},"event_type":"purchase","item":"gem"}}"#, at % 5_000)
+            .expect("a text");
+    }
+    let server = served(dir.path(), &events);
+    query(&server, "CREATE GAME METRICS WITH (item = 'item')");
+    query(
+        &server,
+        "CREATE ROLLUP days AS SELECT time_bucket('1 day', event_time) AS day, count(DISTINCT player_id) AS players, \
+         approx_distinct(player_id) AS about, approx_distinct(item) AS items FROM events GROUP BY 1",
+    );
+    assert_eq!(cells(&server, "SELECT players, items FROM days"), [["5000", "1"]]);
+    assert_eq!(cells(&server, "SELECT buyers FROM item_sales"), [["5000"]]);
+    assert_eq!(cells(&server, "VERIFY ROLLUP days")[0][3], "0");
+
+    let listed = "SELECT table_name, approximate FROM galoo.rollups WHERE approximate IS NOT NULL";
+    assert_eq!(cells(&server, listed), [["days", "about, items"]]);
+    assert!(galoo(&server, &["rollup", "list", "--game", "g"]).contains("about, items"));
+    refused(&server, "ALTER ROLLUP days ADD count(DISTINCT item)", &["approx_distinct(item)"]);
+    assert!(server.stop().success());
+}
+
 /// An HTTP event stream and `galoo rollup watch` both receive the existing buckets, then each bucket that an event
 /// changes.
 #[test]

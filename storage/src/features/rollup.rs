@@ -14,9 +14,9 @@
 //! wider tiers are derived from the partial, never from another tier's stored cells.
 //!
 //! A [`read`] combines the cells of one snapshot with partials of the events after the watermark *in that snapshot*.
-//! The result equals the same aggregate over the raw events, however late they arrive (P4), except that distinct counts
-//! and quantiles are estimates. Materialization progress affects only the cost. Cells that have been read stay merged
-//! in memory with their own watermarks (`read::merged`), within a byte limit ([`read::cache`]).
+//! The result equals the same aggregate over the raw events, however late they arrive (P4), except that sketches
+//! give estimates. Materialization progress affects only the cost. Cells that have been read stay merged in memory with
+//! their own watermarks (`read::merged`), within a byte limit ([`read::cache`]).
 //!
 //! All merges are independent of order, even if a bucket's number of groups is limited (`aggregate::group_limit`). Old
 //! cells are packed many to a row ([`aggregate::packed`]). Adding aggregates creates a new rollup that replaces the old
@@ -33,11 +33,13 @@ pub mod read;
 pub mod summary;
 
 pub use self::definition::{
-    Aggregate, BUCKET_MS_MAX, Definition, Group, InvalidRollup, Nulls, Operand, OutputColumn, Tier, Width,
+    Accuracy, Aggregate, BUCKET_MS_MAX, Definition, Group, InvalidRollup, Nulls, Operand, OutputColumn, Tier, Width,
 };
 
-/// The newest format of [`galoo_proto::rollup::Rollup`] that this binary supports. It is used by rollups with an
-/// [`expression`] or with [`calendar`] buckets.
+/// The newest format of [`galoo_proto::rollup::Rollup`] that this binary supports. It is used by rollups with an exact
+/// count of players or an estimate of other distinct values, and needs cluster version 5.
+pub const DISTINCT_VERSION: u32 = 4;
+/// The format of other rollups with an [`expression`] or with [`calendar`] buckets.
 pub const COMPUTED_VERSION: u32 = 3;
 /// The format of other rollups that replace another rollup or have an end time.
 pub const FORMAT_VERSION: u32 = 2;

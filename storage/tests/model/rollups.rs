@@ -110,6 +110,8 @@ pub fn definition(id: u64) -> Rollup {
         test: test.into(),
         literals: vec![Literal { kind: Some(kind) }],
     };
+    // The golden files have the first id of each kind. Both functions are exact for the model's few players.
+    let count_players = if id < KINDS { Function::CountDistinct } else { Function::CountPlayers };
     let (mut event_types, mut predicates, mut groups_max) = (vec![], vec![], 0);
     let (columns, widths_ms): (_, &[i64]) = match shape(id) {
         Shape::Ungrouped => (
@@ -144,7 +146,7 @@ pub fn definition(id: u64) -> Rollup {
                 aggregate("named", Function::Count, Some(property("name", PropertyType::Text))),
                 aggregate("sum", Function::Sum, ints()),
                 aggregate("least", Function::Min, ints()),
-                aggregate("players", Function::CountDistinct, Some(field(Field::PlayerId))),
+                aggregate("players", count_players, Some(field(Field::PlayerId))),
                 aggregate("median", Function::Quantile, ints()),
             ],
             &[5, 10, 20, 60],

@@ -334,7 +334,7 @@ fn rollups() -> Vec<Rollup> {
     let columns = [
         vec![bucket(), by_type(), count()],
         vec![bucket(), by_type(), column("k", group(k)), count()],
-        vec![bucket(), column("players", aggregate(Function::CountDistinct, Some(field(Field::PlayerId))))],
+        vec![bucket(), column("players", aggregate(Function::CountPlayers, Some(field(Field::PlayerId))))],
     ];
     let tiers = [60_000, 3_600_000, 86_400_000].map(|bucket_ms| Tier { bucket_ms, ..Default::default() });
     let rollup = |(id, columns)| Rollup {

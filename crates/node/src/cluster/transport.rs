@@ -59,6 +59,10 @@ use crate::{
 /// Maximum bytes of incoming messages that wait for the Raft thread. At the limit, connections are not read.
 pub const INCOMING_BYTES_MAX: usize = 64 << 20;
 
+/// Maximum size of a peer's response. A snapshot block or a page of a remote read holds entire rows, and a rollup cell
+/// with an exact count of players takes 8 bytes for each.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
 /// Number of peers at which callers are no longer added. A stale meta state may name as many former members as the
 /// cluster has current ones.
 const PEERS_MAX: usize = 2 * NODES_MAX;

@@ -119,6 +119,12 @@ fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
     support::psql(nodes.pg(0), "g", rollup).expect("created");
     // The release creates the basic metrics, and runs their native forms on the other nodes.
     support::psql(nodes.pg(0), "g", "create game metrics").expect("created");
+    let count_players = |nodes: &Nodes, name: &str| {
+        let select =
+            "select date_trunc('day', event_time) as day, count(distinct player_id) as n from events group by 1";
+        support::psql(nodes.pg(0), "g", &format!("create rollup if not exists {name} as {select}"))
+    };
+    count_players(&nodes, "estimated").expect("created");
 
     let (ended, written) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
@@ -142,7 +148,14 @@ fn a_rolling_upgrade_and_a_rollback_lose_nothing() {
             }
         }
         assert_eq!(status(&nodes.grpc(0))["cluster_version"], OLDEST);
+        count_players(&nodes, "estimated").expect("it exists");
+        let refusal = count_players(&nodes, "exact").expect_err("the release cannot read it");
+        assert!(refusal.contains("galoo cluster upgrade"), "{refusal}");
         assert_eq!(upgrade(&nodes, 0), Ok(upgraded));
+        count_players(&nodes, "exact").expect("created");
+        let approximate =
+            support::psql(nodes.pg(0), "g", "select table_name from galoo.rollups where approximate = 'n'");
+        assert_eq!(approximate, Ok(vec![vec![Some("estimated".to_owned())]]));
         exercise(&nodes, 0, &written);
         transact_once(&nodes, 0, transaction_count + 1);
     });

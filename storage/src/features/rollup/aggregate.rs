@@ -8,5 +8,6 @@ pub(super) mod group_limit;
 pub mod overflow;
 pub mod packed;
 pub mod partial;
+pub mod player_set;
 pub mod quantiles;
 pub mod sketch;

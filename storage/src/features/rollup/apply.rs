@@ -20,8 +20,8 @@ use crate::{
 
 impl ApplyBatch {
     pub(crate) fn define_rollup(&mut self, rollup: &Rollup) -> Result<Outcome> {
-        if rollup.version > rollup::COMPUTED_VERSION {
-            let supported = rollup::COMPUTED_VERSION;
+        if rollup.version > rollup::DISTINCT_VERSION {
+            let supported = rollup::DISTINCT_VERSION;
             return Err(Error::NewerFormat { subject: "rollup", found: rollup.version, supported });
         }
         let definition = match rollup::Definition::parse(rollup) {

@@ -98,6 +98,15 @@ pub enum Nulls {
     Skipped,
 }
 
+/// Whether a count of distinct players is exact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Accuracy {
+    /// A cell stores every player ([`crate::rollup::aggregate::player_set`]).
+    Exact,
+    /// A cell stores a sketch of bounded size.
+    Approximate,
+}
+
 /// An aggregate that can be maintained incrementally.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Aggregate {
@@ -113,8 +122,10 @@ pub enum Aggregate {
     Max(Operand),
     /// The sum divided by the count.
     Avg(Operand),
-    /// The number of distinct players: exact up to 1,024 per cell, then a HyperLogLog estimate.
-    DistinctPlayers,
+    /// The number of distinct players.
+    DistinctPlayers(Accuracy),
+    /// An estimate of the number of distinct values other than null.
+    DistinctValues(Operand),
     /// The given quantile (0 to 1) of integers or floats, within 1% ([`crate::rollup::aggregate::quantiles`]).
     Quantile(Operand, f64),
     /// The operand of the earliest event.
@@ -132,7 +143,8 @@ impl Aggregate {
             Self::Sum(operand) | Self::Total(operand) | Self::Avg(operand) => Part::Sum(operand),
             Self::Min(operand) => Part::Min(operand),
             Self::Max(operand) => Part::Max(operand),
-            Self::DistinctPlayers => Part::Players,
+            Self::DistinctPlayers(accuracy) => Part::Players(accuracy),
+            Self::DistinctValues(operand) => Part::Values(operand),
             Self::Quantile(operand, _) => Part::Quantiles(operand),
             Self::First(operand, nulls) => Part::First(operand, nulls),
             Self::Last(operand, nulls) => Part::Last(operand, nulls),
@@ -152,9 +164,11 @@ pub enum Part {
     /// The maximum value.
     Max(Operand),
     /// The distinct players.
-    Players,
+    Players(Accuracy),
     /// The distinct players of the events whose operand is not null.
-    PlayersWith(Operand),
+    PlayersWith(Operand, Accuracy),
+    /// A sketch of the distinct values.
+    Values(Operand),
     /// The distribution of the values.
     Quantiles(Operand),
     /// The earliest event's value.
@@ -170,8 +184,8 @@ impl Part {
     pub(super) fn subtracts(&self) -> bool {
         match self {
             Self::Count(_) | Self::Sum(_) | Self::Quantiles(_) | Self::Hash => true,
-            Self::Min(_) | Self::Max(_) | Self::Players | Self::First(..) | Self::Last(..) => false,
-            Self::PlayersWith(_) => false,
+            Self::Min(_) | Self::Max(_) | Self::First(..) | Self::Last(..) => false,
+            Self::Players(_) | Self::PlayersWith(..) | Self::Values(_) => false,
         }
     }
 
@@ -180,8 +194,8 @@ impl Part {
         match self {
             Self::Count(operand) | Self::Sum(operand) | Self::Min(operand) | Self::Max(operand) => Some(operand),
             Self::Quantiles(operand) | Self::First(operand, _) | Self::Last(operand, _) => Some(operand),
-            Self::Players => Some(&Operand::PlayerId),
-            Self::PlayersWith(operand) => Some(operand),
+            Self::Players(_) => Some(&Operand::PlayerId),
+            Self::PlayersWith(operand, _) | Self::Values(operand) => Some(operand),
             Self::Hash => None,
         }
     }
@@ -367,7 +381,7 @@ impl Definition {
                 Some(column::Kind::Aggregate(found)) => {
                     let refused = |reason| InvalidRollup::Aggregate { column: column.name.clone(), reason };
                     let aggregate = Aggregate::parse(found).map_err(refused)?;
-                    aggregate_parts.push(parse::filtered_players(found).or_else(|| aggregate.part()));
+                    aggregate_parts.push(parse::filtered_players(found, &aggregate).or_else(|| aggregate.part()));
                     aggregates.push(aggregate);
                     OutputColumn::Aggregate(aggregates.len() - 1)
                 }
@@ -468,6 +482,11 @@ impl Definition {
         self.columns.iter().find(|(listed, _)| listed == name).map(|(_, shown)| *shown)
     }
 
+    /// Returns whether the column with this name is estimated from a sketch.
+    pub fn is_approximate(&self, name: &str) -> bool {
+        matches!(self.column(name), Some(OutputColumn::Aggregate(index)) if self.aggregates[index].has_sketch())
+    }
+
     /// Returns the widest tier.
     pub(super) fn widest(&self) -> &Tier {
         &self.tiers[self.tiers.len() - 1]
@@ -514,9 +533,13 @@ impl Definition {
     pub fn with_outputs(&self, aggregates: Vec<Aggregate>, columns: Vec<(String, OutputColumn)>) -> Option<Self> {
         let part_index = |aggregate: &Aggregate| {
             let Some(part) = aggregate.part() else { return Some(None) };
-            // A sum also stores the count of its values.
-            let sums = if let Part::Count(operand) = &part { Some(Part::Sum(operand.clone())) } else { None };
-            self.parts.iter().position(|stored| *stored == part || Some(stored) == sums.as_ref()).map(Some)
+            // A sum also stores the count of its values, and an exact set of players can serve an estimate.
+            let substitute = match &part {
+                Part::Count(operand) => Some(Part::Sum(operand.clone())),
+                Part::Players(Accuracy::Approximate) => Some(Part::Players(Accuracy::Exact)),
+                _ => None,
+            };
+            self.parts.iter().position(|stored| *stored == part || Some(stored) == substitute.as_ref()).map(Some)
         };
         let part_indexes = aggregates.iter().map(part_index).collect::<Option<_>>()?;
         Some(Self { aggregates, columns, part_indexes, ..self.clone() })
@@ -580,6 +603,7 @@ mod tests {
             (Function::Sum, Field::EventType),
             (Function::Max, Field::PlayerId),
             (Function::CountDistinct, Field::EventType),
+            (Function::CountPlayers, Field::EventType),
             (Function::Quantile, Field::EventTime),
             (Function::First, Field::PlayerId),
             (Function::Last, Field::PlayerId),

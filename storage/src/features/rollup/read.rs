@@ -52,12 +52,14 @@ use crate::{
 
 /// The number of cells read from a shard at a time.
 const PAGE_CELLS: usize = 4_096;
+/// The encoded size at which a page ends early, because a set of players can take megabytes.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// The set of cell parts that a read needs, as a bit mask of their indexes in the definition.
 ///
 /// Large parts that are not needed are dropped as soon as a cell is read, so that a dashboard's cells fit in memory: a
-/// count takes a few bytes, but a player sketch takes kilobytes. Small parts are always kept, so that most reads share
-/// the same cached cells.
+/// count takes a few bytes, but a set of players takes kilobytes or more. Small parts are always kept, so that most
+/// reads share the same cached cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Parts(u64);
 
@@ -245,14 +247,9 @@ impl<'a> RollupRow<'a> {
     pub fn sketch(&self, aggregate: usize) -> Vec<u8> {
         let mut encoded = Vec::new();
         if let Some(part) = self.definition.part_indexes[aggregate] {
-            self.cell.parts[part].encode(&mut encoded);
+            self.cell.parts[part].encode_as_sketch(&mut encoded);
         }
         encoded
-    }
-
-    /// Returns whether the row's distinct player count, if it has one, is exact.
-    pub fn is_exact(&self) -> bool {
-        self.cell.is_exact(self.definition)
     }
 
     /// Returns whether the row is its bucket's overflow group.
@@ -584,12 +581,14 @@ impl CellPages {
             let Some(range) = self.left.take() else { return Ok(None) };
             let reader = self.view.reader();
             let mut rows = reader.rows(Family::Rollups, &range.start..&range.end, Direction::Forward)?;
+            let mut page_bytes = 0;
             while let Some((key, value)) = rows.next()? {
                 let cell_key = &key[key::ROLLUP_CELL_PREFIX_BYTES..];
                 if self.slice.holds(cell_key) {
                     self.page.push_back((cell_key.to_vec(), Cell::decode(definition.parts_at(cell_key), value)?));
+                    page_bytes += value.len();
                 }
-                if self.page.len() >= PAGE_CELLS {
+                if self.page.len() >= PAGE_CELLS || page_bytes >= PAGE_BYTES {
                     let next_key = [key, &[0]].concat();
                     self.left = Some(next_key..range.end);
                     break;

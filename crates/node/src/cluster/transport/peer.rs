@@ -326,7 +326,7 @@ impl Peer {
         call: impl AsyncFnOnce(&mut PeerClient<Channel>, Request<T>) -> Result<Response<R>, Status>,
     ) -> Result<R, Status> {
         let channel = self.channel().map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut client = PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
+        let mut client = PeerClient::new(channel).max_decoding_message_size(super::RESPONSE_BYTES_MAX);
         let wait_max = self.extend_timeout(wait_max);
         let _span = Span::begin(Phase::Forwarding);
         let response = tokio::time::timeout(wait_max, call(&mut client, self.request(message))).await;

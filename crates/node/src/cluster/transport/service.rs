@@ -42,7 +42,7 @@ use crate::{
 pub fn peer_service(node_handle: Arc<NodeHandle>) -> PeerServer<impl Peer> {
     PeerServer::new(PeerService(node_handle))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(super::RESPONSE_BYTES_MAX)
 }
 
 struct PeerService(Arc<NodeHandle>);

@@ -16,7 +16,7 @@ use galoo_proto::{
 };
 use galoo_storage::{
     rollup::{
-        Definition,
+        DISTINCT_VERSION, Definition,
         aggregate::overflow,
         definition::versions::RollupVersions,
         maintain::{rebuild, watermark},
@@ -82,8 +82,24 @@ impl Declaration for Rollup {
 }
 
 impl Catalog {
+    /// Fails unless the cluster version allows the format of a rollup's definition.
+    pub fn check_rollup_format(&self, rollup: &Rollup) -> Result<(), NodeError> {
+        if rollup.version < DISTINCT_VERSION {
+            return Ok(());
+        }
+        self.local.require_version(ClusterVersion::V5, &format!("the distinct count of rollup {:?}", rollup.name))
+    }
+
     /// Creates a rollup or a new version of one. Returns once every shard of the game has the definition.
     pub async fn create_rollup(self: &Arc<Self>, game: &str, rollup: Rollup) -> Result<(), NodeError> {
+        if self.check_rollup_format(&rollup).is_err() {
+            // `IF NOT EXISTS` must accept a rollup of the previous release. The read also refreshes the version.
+            if self.rollup(game, &rollup.name).await?.is_some() && rollup.replaces == 0 {
+                return Err(NodeError::RollupExists(rollup.name));
+            }
+            self.check_rollup_format(&rollup)?;
+        }
+
         let rollup = self.with_entity_filter(game, rollup);
         let name = rollup.name.clone();
         let uses_debits = self.local.cluster_version() >= ClusterVersion::V5
@@ -248,6 +264,14 @@ pub fn tier_of(shards: &[View], table: &str) -> Result<(RollupVersions, usize), 
     RollupVersions::of_table(shards, table)?.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
 }
 
+/// Returns the columns of a rollup that it estimates, or that an earlier version with buckets of its own does.
+fn approximate_columns(newest: &Definition, views: &[View]) -> galoo_storage::Result<Vec<String>> {
+    let earlier = RollupVersions::of_table(views, &newest.name)?.map_or_else(Vec::new, |(rollup, _)| rollup.earlier);
+    let is_approximate =
+        |name: &String| newest.is_approximate(name) || earlier.iter().any(|version| version.is_approximate(name));
+    Ok(newest.columns.iter().map(|(name, _)| name.clone()).filter(is_approximate).collect())
+}
+
 /// Returns the materialization progress of a rollup across `views`.
 pub fn rollup_status(rollup: &Rollup, views: &[View]) -> galoo_storage::Result<RollupStatus> {
     let definition = Definition::parse(rollup).map_err(galoo_storage::Error::Rollup)?;
@@ -256,6 +280,7 @@ pub fn rollup_status(rollup: &Rollup, views: &[View]) -> galoo_storage::Result<R
         statement: rollup.statement.clone(),
         tables: rollup.tables().collect(),
         other: definition.groups_max.map(|_| 0),
+        approximate: approximate_columns(&definition, views)?,
         ..Default::default()
     };
     for view in views {

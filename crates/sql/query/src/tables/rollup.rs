@@ -95,7 +95,7 @@ fn aggregate_index(shown: &OutputColumn) -> Option<usize> {
 
 fn aggregate_type(aggregate: &Aggregate) -> DataType {
     match aggregate {
-        Aggregate::Count(_) | Aggregate::DistinctPlayers => DataType::Int64,
+        Aggregate::Count(_) | Aggregate::DistinctPlayers(_) | Aggregate::DistinctValues(_) => DataType::Int64,
         Aggregate::Sum(operand) | Aggregate::Min(operand) | Aggregate::Max(operand) => operand_type(operand),
         Aggregate::First(operand, _) | Aggregate::Last(operand, _) => operand_type(operand),
         Aggregate::Total(_) | Aggregate::Avg(_) | Aggregate::Quantile(..) => DataType::Float64,
@@ -118,7 +118,10 @@ impl RollupTable {
             }
             OutputColumn::Aggregate(index) => {
                 let aggregate = &definition.aggregates[*index];
-                let counts = matches!(aggregate, Aggregate::Count(_) | Aggregate::DistinctPlayers);
+                let counts = matches!(
+                    aggregate,
+                    Aggregate::Count(_) | Aggregate::DistinctPlayers(_) | Aggregate::DistinctValues(_)
+                );
                 Field::new(name, aggregate_type(aggregate), !counts || is_added(name))
             }
             OutputColumn::IsOther => Field::new(name, DataType::Boolean, false),

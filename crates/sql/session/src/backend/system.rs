@@ -189,6 +189,10 @@ fn rollups() -> Vec<Column<RollupTier>> {
         }),
         ("statement", DataType::Utf8, |tier| text(&tier.rollup.statement)),
         ("type_change", DataType::Utf8, |tier| ScalarValue::Utf8(tier.status.type_change.clone())),
+        ("approximate", DataType::Utf8, |tier| match tier.status.approximate.as_slice() {
+            [] => ScalarValue::Utf8(None),
+            columns => text(&columns.join(", ")),
+        }),
     ]
 }
 

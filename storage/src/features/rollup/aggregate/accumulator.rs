@@ -6,11 +6,12 @@ use super::{
     cell::{Value, push_varint, take_varint},
     distinct::Distinct,
     exact_sum::ExactSum,
+    player_set::PlayerSet,
     quantiles::Quantiles,
 };
 use crate::{
     properties::ColumnType,
-    rollup::{Aggregate, Operand, definition::Part},
+    rollup::{Accuracy, Aggregate, Operand, definition::Part},
 };
 
 /// The state of a [`Part`]. The rollup's definition determines the variant.
@@ -20,7 +21,8 @@ use crate::{
 /// sum of ints    values varint | sum i128 (little-endian)
 /// sum of floats  values varint | sum (see `exact_sum`)
 /// min, max       0x00, or 0x01 and i64, i128 or f64 (little-endian)
-/// players        see `distinct`
+/// players        see `player_set`
+/// distinct       see `distinct`
 /// quantiles      see `quantiles`
 /// first, last    0x00, or 0x01 and time i64, seq u64 (little-endian), value
 /// value          0x00 (null), 0x01 and bool u8, 0x02 and i64, 0x03 and f64 (little-endian),
@@ -47,8 +49,10 @@ pub enum Accumulator {
     FloatMin(Option<f64>),
     /// The maximum float.
     FloatMax(Option<f64>),
-    /// The distinct players.
-    Players(Players),
+    /// The exact set of players.
+    Players(PlayerSet),
+    /// A sketch of the distinct players or values.
+    Distinct(DistinctSketch),
     /// The distribution of values.
     Quantiles(Quantiles),
     /// The earliest event's value.
@@ -97,9 +101,9 @@ impl TimedValue {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FloatSum(ExactSum);
 
-/// A set of players.
+/// A sketch of distinct players or values.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Players(Distinct);
+pub struct DistinctSketch(Distinct);
 
 /// The error for an integer sum that does not fit in 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -127,7 +131,12 @@ impl Accumulator {
             Part::Max(operand) if is_float(operand) => Self::FloatMax(None),
             Part::Max(operand) if is_decimal(operand) => Self::DecimalMax(None),
             Part::Max(_) => Self::IntMax(None),
-            Part::Players | Part::PlayersWith(_) => Self::Players(Players::default()),
+            Part::Players(Accuracy::Exact) | Part::PlayersWith(_, Accuracy::Exact) => {
+                Self::Players(PlayerSet::default())
+            }
+            Part::Players(Accuracy::Approximate) | Part::PlayersWith(_, Accuracy::Approximate) | Part::Values(_) => {
+                Self::Distinct(DistinctSketch::default())
+            }
             Part::Quantiles(_) => Self::Quantiles(Quantiles::default()),
             Part::First(..) => Self::First(None),
             Part::Last(..) => Self::Last(None),
@@ -212,10 +221,11 @@ impl Accumulator {
         }
     }
 
-    /// Adds a player by token.
-    pub fn add_player(&mut self, token: u64) {
+    /// Adds a player by token, or a value by its hash.
+    pub fn add_distinct(&mut self, hash: u64) {
         match self {
-            Self::Players(Players(players)) => players.add(token),
+            Self::Players(players) => players.add(hash),
+            Self::Distinct(DistinctSketch(sketch)) => sketch.add(hash),
             _ => self.add_one(),
         }
     }
@@ -242,7 +252,8 @@ impl Accumulator {
             (Self::FloatMax(greatest), Self::FloatMax(other)) => {
                 *greatest = greatest.iter().chain(other).copied().reduce(f64::max);
             }
-            (Self::Players(Players(players)), Self::Players(Players(more))) => players.merge(more),
+            (Self::Players(players), Self::Players(more)) => players.merge(more),
+            (Self::Distinct(DistinctSketch(sketch)), Self::Distinct(DistinctSketch(more))) => sketch.merge(more),
             (Self::Quantiles(values), Self::Quantiles(more)) => values.merge(more),
             (mine @ (Self::First(_) | Self::Last(_)), Self::First(more) | Self::Last(more)) => {
                 if let Some(moment) = more {
@@ -285,7 +296,8 @@ impl Accumulator {
     pub(in crate::features::rollup) fn heap_bytes(&self) -> usize {
         match self {
             Self::FloatSum(_, FloatSum(sum)) => sum.heap_bytes(),
-            Self::Players(Players(players)) => players.heap_bytes(),
+            Self::Players(players) => players.heap_bytes(),
+            Self::Distinct(DistinctSketch(sketch)) => sketch.heap_bytes(),
             Self::Quantiles(quantiles) => quantiles.heap_bytes(),
             Self::First(Some(moment)) | Self::Last(Some(moment)) => moment.value.heap_bytes(),
             _ => 0,
@@ -315,7 +327,8 @@ impl Accumulator {
                 value.map_or(Value::Null, |value| Value::Text(value.to_string().into()))
             }
             Self::FloatMin(value) | Self::FloatMax(value) => value.map_or(Value::Null, Value::Float),
-            Self::Players(Players(players)) => Value::Int(players.count().cast_signed()),
+            Self::Players(players) => Value::Int(players.count() as i64),
+            Self::Distinct(DistinctSketch(sketch)) => Value::Int(sketch.count().cast_signed()),
             Self::Quantiles(quantiles) => match aggregate {
                 Aggregate::Quantile(_, quantile) => quantiles.value(*quantile).map_or(Value::Null, Value::Float),
                 _ => Value::Null,
@@ -328,10 +341,12 @@ impl Accumulator {
         })
     }
 
-    /// Returns whether the value equals that of the same aggregate over raw events. Only an estimated player count
-    /// differs, because quantiles over raw events use the same sketch.
-    pub(in crate::features::rollup) fn is_exact(&self) -> bool {
-        !matches!(self, Self::Players(Players(Distinct::Sketch(_))))
+    /// Like [`Self::encode`], but reduces an exact set of players to a sketch.
+    pub(in crate::features::rollup) fn encode_as_sketch(&self, out: &mut Vec<u8>) {
+        let Self::Players(players) = self else { return self.encode(out) };
+        let mut sketch = Distinct::default();
+        players.tokens().for_each(|token| sketch.add(token));
+        sketch.encode(out);
     }
 
     /// Appends the encoding described on [`Accumulator`].
@@ -353,7 +368,8 @@ impl Accumulator {
             Self::IntMin(value) | Self::IntMax(value) => optional(out, value.map(i64::to_le_bytes)),
             Self::DecimalMin(value) | Self::DecimalMax(value) => optional(out, value.map(i128::to_le_bytes)),
             Self::FloatMin(value) | Self::FloatMax(value) => optional(out, value.map(f64::to_le_bytes)),
-            Self::Players(Players(players)) => players.encode(out),
+            Self::Players(players) => players.encode(out),
+            Self::Distinct(DistinctSketch(sketch)) => sketch.encode(out),
             Self::Quantiles(quantiles) => quantiles.encode(out),
             Self::First(moment) | Self::Last(moment) => {
                 out.push(u8::from(moment.is_some()));
@@ -396,7 +412,8 @@ impl Accumulator {
             Self::DecimalMax(_) => Self::DecimalMax(optional(bytes)?.map(i128::from_le_bytes)),
             Self::FloatMin(_) => Self::FloatMin(optional(bytes)?.map(f64::from_le_bytes)),
             Self::FloatMax(_) => Self::FloatMax(optional(bytes)?.map(f64::from_le_bytes)),
-            Self::Players(_) => Self::Players(Players(Distinct::decode(bytes)?)),
+            Self::Players(_) => Self::Players(PlayerSet::decode(bytes)?),
+            Self::Distinct(_) => Self::Distinct(DistinctSketch(Distinct::decode(bytes)?)),
             Self::Quantiles(_) => Self::Quantiles(Quantiles::decode(bytes)?),
             Self::First(_) => Self::First(moment(bytes)?),
             Self::Last(_) => Self::Last(moment(bytes)?),

@@ -180,11 +180,6 @@ impl Cell {
         }
     }
 
-    /// Returns whether the distinct player count, if the definition has one, is exact.
-    pub(in crate::features::rollup) fn is_exact(&self, definition: &Definition) -> bool {
-        definition.part_indexes.iter().flatten().all(|part| self.parts[*part].is_exact())
-    }
-
     /// Encodes the cell as described in the module documentation.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![CELL_VERSION];

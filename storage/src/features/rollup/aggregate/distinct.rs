@@ -1,6 +1,8 @@
-//! Distinct player counts: exact up to [`EXACT_MAX`] players, then a HyperLogLog with 16,384 registers.
+//! Approximate distinct counts: exact up to [`EXACT_MAX`] elements, then a HyperLogLog with 16,384 registers.
 //!
-//! A player is identified by its token. The tokens of a shard share their leading bits, so the sketch mixes them first.
+//! An element is a *token* of 64 bits: that of a player, the hash of a text or a decimal, or the bits of another value.
+//! Small integers and the players of a shard share their leading bits, so the sketch mixes them first.
+//!
 //! The estimator is Ertl's ("New cardinality estimation algorithms for HyperLogLog sketches", 2017), which is unbiased
 //! at both small and large counts. Its standard error is 0.8%, so about one estimate in a hundred is off by more than
 //! 2%. A union does not depend on the order of its sets.
@@ -19,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::cell::{push_varint, take_varint};
 
-/// The maximum number of players that a cell stores exactly.
+/// The maximum number of tokens that are stored individually.
 pub const EXACT_MAX: usize = 1_024;
 const PRECISION: u32 = 14;
 const REGISTERS: usize = 1 << PRECISION;
@@ -29,7 +31,7 @@ const RANK_MAX: usize = 64 - PRECISION as usize + 1;
 /// The four-bit offset that marks a register as an exception.
 const FAR: u8 = 15;
 
-/// A set of players.
+/// A set of tokens.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::features::rollup) enum Distinct {
     /// Sorted, distinct tokens.
@@ -64,7 +66,7 @@ impl Default for Distinct {
     }
 }
 
-/// Returns a player's register index and rank.
+/// Returns a token's register index and rank.
 fn rank_of(token: u64) -> (usize, u8) {
     // The splitmix64 finalizer (Steele et al. 2014).
     let mut hash = token;
@@ -77,7 +79,7 @@ fn rank_of(token: u64) -> (usize, u8) {
 }
 
 impl Distinct {
-    /// Adds a player.
+    /// Adds a token.
     pub(in crate::features::rollup) fn add(&mut self, token: u64) {
         match self {
             Self::Exact(tokens) => {
@@ -95,7 +97,7 @@ impl Distinct {
         }
     }
 
-    /// Adds all players of another set.
+    /// Adds all tokens of another set.
     pub(in crate::features::rollup) fn merge(&mut self, other: &Self) {
         match other {
             Self::Exact(tokens) => tokens.iter().for_each(|token| self.add(*token)),
@@ -141,7 +143,7 @@ impl Distinct {
         }
     }
 
-    /// Returns the number of players: exact for a small set, and an estimate for a sketch.
+    /// Returns the number of tokens: exact for a small set, and an estimate for a sketch.
     pub(in crate::features::rollup) fn count(&self) -> u64 {
         match self {
             Self::Exact(tokens) => tokens.len() as u64,

@@ -3,10 +3,10 @@
 use super::{accumulator::Accumulator, cell::Value};
 use crate::{
     Error, Result,
-    rollup::{Aggregate, definition::Part},
+    rollup::{Accuracy, Aggregate, definition::Part},
 };
 
-/// A distinct-player or quantile sketch merged from any number of rollup rows.
+/// A sketch of distinct values or of quantiles, merged from any number of rollup rows.
 #[derive(Clone, Debug)]
 pub struct Sketch {
     aggregate: Aggregate,
@@ -18,7 +18,7 @@ impl Aggregate {
     /// Returns whether the aggregate is computed from a sketch. Such aggregates are combined by merging their sketches,
     /// not their values.
     pub fn has_sketch(&self) -> bool {
-        matches!(self, Self::DistinctPlayers | Self::Quantile(..))
+        matches!(self, Self::DistinctPlayers(Accuracy::Approximate) | Self::DistinctValues(_) | Self::Quantile(..))
     }
 }
 

@@ -14,7 +14,9 @@ use galoo_proto::{
     rollup::{self, Field, Function, Test, group, literal, operand},
 };
 
-use super::{Aggregate, Group, InvalidRollup, Nulls, Operand, Part, Predicate, Tier, Width, retype::EACH_FLOAT};
+use super::{
+    Accuracy, Aggregate, Group, InvalidRollup, Nulls, Operand, Part, Predicate, Tier, Width, retype::EACH_FLOAT,
+};
 use crate::{
     properties::ColumnType,
     rollup::expression::{Computed, Expression},
@@ -53,11 +55,14 @@ impl Aggregate {
         let is_number = matches!(over.column_type(), Some(ColumnType::Int | ColumnType::Decimal | ColumnType::Float));
         let is_time = over.column_type().is_none();
         let nulls = if found.skips_nulls { Nulls::Skipped } else { Nulls::Included };
+        let selects_players = over == Operand::PlayerId || over.expression().is_some();
         match function {
-            Function::CountDistinct if over == Operand::PlayerId || over.expression().is_some() => {
-                Ok(Self::DistinctPlayers)
+            Function::CountPlayers if selects_players => Ok(Self::DistinctPlayers(Accuracy::Exact)),
+            Function::CountDistinct if selects_players => Ok(Self::DistinctPlayers(Accuracy::Approximate)),
+            Function::CountPlayers | Function::CountDistinct => {
+                Err("a rollup has exact distinct counts only of player_id; approx_distinct estimates the others")
             }
-            Function::CountDistinct => Err("the only supported distinct aggregate is count(distinct player_id)"),
+            Function::ApproxValues => Ok(Self::DistinctValues(over)),
             Function::Sum if is_number => Ok(Self::Sum(over)),
             Function::Avg if is_number => Ok(Self::Avg(over)),
             Function::Sum | Function::Avg => Err("sum and avg require a numeric argument"),
@@ -98,9 +103,10 @@ impl Predicate {
 }
 
 /// Returns the part of a distinct player count that has a `FILTER` clause.
-pub(super) fn filtered_players(found: &rollup::Aggregate) -> Option<Part> {
+pub(super) fn filtered_players(found: &rollup::Aggregate, parsed: &Aggregate) -> Option<Part> {
+    let Aggregate::DistinctPlayers(accuracy) = parsed else { return None };
     let over = operand(found.operand.as_ref());
-    (found.function() == Function::CountDistinct && over.expression().is_some()).then_some(Part::PlayersWith(over))
+    over.expression().is_some().then_some(Part::PlayersWith(over, *accuracy))
 }
 
 pub(super) fn tiers(found: &[rollup::Tier]) -> Result<Vec<Tier>, InvalidRollup> {

@@ -63,7 +63,7 @@ impl Definition {
     /// Returns whether the player id affects the cells of a rollup that does not group by it.
     pub fn reads_player(&self) -> bool {
         let is_player_part =
-            |part: &Part| matches!(part, Part::PlayersWith(_)) || part.operand() == Some(&Operand::PlayerId);
+            |part: &Part| matches!(part, Part::PlayersWith(..)) || part.operand() == Some(&Operand::PlayerId);
         self.parts.iter().any(is_player_part) || self.may_filter_players() || self.expressions_read(&Column::PlayerId)
     }
 

@@ -244,7 +244,7 @@ impl<'d> Fold<'d> {
         let parts = definition.parts.iter().enumerate().filter(|(part, _)| wanted.has(*part));
         let operands_of: Vec<_> =
             parts.map(|(part, stored_part)| (part, stored_part.operand().map(&mut operand_index))).collect();
-        if definition.parts.iter().any(|part| matches!(part, Part::PlayersWith(_))) {
+        if definition.parts.iter().any(|part| matches!(part, Part::PlayersWith(..))) {
             operand_index(&Operand::PlayerId);
         }
         let mut parts = vec![None; definition.parts.len()];
@@ -324,7 +324,8 @@ impl<'d> Fold<'d> {
             cell.events += 1;
             let parts = self.definition.parts.iter().zip(&self.parts).zip(&mut cell.parts);
             for ((part, column), accumulator) in parts {
-                let Some(values) = column.map(|column| &values[column]) else { continue };
+                let Some(column) = *column else { continue };
+                let values = &values[column];
                 if let Part::First(_, nulls) | Part::Last(_, nulls) = part {
                     let seq = seq.cast_unsigned();
                     let is_taken = *nulls == Nulls::Included || !values.is_null(row);
@@ -335,7 +336,12 @@ impl<'d> Fold<'d> {
                 }
                 match values {
                     _ if values.is_null(row) => {}
-                    _ if matches!(accumulator, Accumulator::Players(_)) => accumulator.add_player(token),
+                    _ if matches!(part, Part::Players(_) | Part::PlayersWith(..)) => accumulator.add_distinct(token),
+                    // `hashes` omits the event time.
+                    Values::Time(array) if matches!(part, Part::Values(_)) => {
+                        accumulator.add_distinct(array.value(row).cast_unsigned());
+                    }
+                    _ if matches!(part, Part::Values(_)) => accumulator.add_distinct(hashes[column - 2][row]),
                     Values::Int(array) => accumulator.add_int(array.value(row)),
                     Values::Time(array) => accumulator.add_int(array.value(row)),
                     Values::Decimal(array) => accumulator.add_decimal(array.value(row)),

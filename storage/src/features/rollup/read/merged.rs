@@ -59,7 +59,12 @@ impl Merged {
         let mut add = |cell_key: &[u8], cell: Cell| {
             read += 1;
             match cells.get_mut(cell_key) {
-                Some(existing) => existing.merge(&cell),
+                Some(existing) => {
+                    // A set of players grows with every shard.
+                    memory_bytes -= cell_bytes(cell_key, existing);
+                    existing.merge(&cell);
+                    memory_bytes += cell_bytes(cell_key, existing);
+                }
                 None => {
                     memory_bytes += cell_bytes(cell_key, &cell);
                     cells.insert(cell_key.to_vec(), cell);

@@ -191,6 +191,21 @@ async fn pseudo_players_add_events_and_revenue_but_no_players() {
 }
 
 #[tokio::test]
+async fn buyers_and_the_players_of_levels_are_exact() {
+    let mut world = Fixture::empty();
+    let buy = |player: i64| event(&format!("p{}", player % 5_000), player, "purchase", r#"{"item":"gem","stage":1}"#);
+    world.append((0..6_000).map(buy).collect());
+    with_metrics(&mut world, "CREATE GAME METRICS WITH (item = 'item', level = 'stage', level_start = 'purchase')")
+        .await;
+    for _ in 0..2 {
+        for sql in ["SELECT purchases, buyers FROM item_sales", "SELECT events, players FROM level_days"] {
+            assert_eq!(cells(&world.rows(sql).await[0]), ["6000", "5000"], "{sql}");
+        }
+        world.materialize();
+    }
+}
+
+#[tokio::test]
 async fn the_events_of_support_tools_make_no_player_active() {
     let mut world = Fixture::empty();
     let of_support = [("bob", ROLLBACK_EVENT_TYPE), ("cid", CELL_EDIT_EVENT_TYPE), ("ann", ROLLBACK_EVENT_TYPE)];

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The name of DataFusion's approximate distinct count.
-pub(super) const APPROX_DISTINCT: &str = "approx_distinct";
+const APPROX_DISTINCT: &str = "approx_distinct";
 
 /// A GROUP BY expression.
 pub(super) enum GroupExpr {
@@ -165,10 +165,13 @@ impl ExprAnalyzer<'_> {
         if in_order && !is_by_time(&params.order_by) {
             return Err(unmaintainable(format!("{expr} requires ORDER BY event_time or ORDER BY event_time, seq")));
         }
+        let is_of_players = matches!(params.args.as_slice(), [Expr::Column(column)] if column.name == "player_id");
         let mut quantile = 0.0;
         let function = match (func.name(), params.distinct) {
             ("count", false) => Function::Count,
-            ("count", true) | (APPROX_DISTINCT, false) => Function::CountDistinct,
+            ("count", true) => Function::CountPlayers,
+            (APPROX_DISTINCT, false) if is_of_players => Function::CountDistinct,
+            (APPROX_DISTINCT, false) => Function::ApproxValues,
             ("sum", false) => Function::Sum,
             ("min", _) => Function::Min,
             ("max", _) => Function::Max,
@@ -178,8 +181,8 @@ impl ExprAnalyzer<'_> {
             (approx_quantile::NAME, false) => Function::Quantile,
             (name, _) => {
                 return Err(unmaintainable(format!(
-                    "{name} is not supported; use count, sum, min, max, avg, approx_quantile, first_value, \
-                     last_value or count(distinct player_id)"
+                    "{name} is not supported; use count, sum, min, max, avg, approx_quantile, approx_distinct, \
+                     first_value, last_value or count(distinct player_id)"
                 )));
             }
         };

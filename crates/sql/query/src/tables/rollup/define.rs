@@ -7,6 +7,8 @@ mod buckets;
 mod computed;
 #[cfg(test)]
 mod computed_tests;
+#[cfg(test)]
+mod distinct_tests;
 
 use datafusion::{
     error::DataFusionError,
@@ -21,7 +23,10 @@ use galoo_proto::{
     limits::ROLLUP_NAME_BYTES_MAX,
     rollup::{Bucket, Column, Erasure, Rollup, Tier, column::Kind},
 };
-use galoo_storage::rollup::{COMPUTED_VERSION, Definition, FORMAT_VERSION, InvalidRollup, PLAIN_VERSION, calendar};
+use galoo_storage::rollup::{
+    Accuracy, Aggregate, COMPUTED_VERSION, DISTINCT_VERSION, Definition, FORMAT_VERSION, InvalidRollup, PLAIN_VERSION,
+    calendar,
+};
 
 use self::computed::Translator;
 use super::{
@@ -186,7 +191,12 @@ fn checked(mut rollup: Rollup) -> Result<Rollup, DefineError> {
     match Definition::parse(&rollup) {
         Ok(definition) => {
             calendar::check_transitions(&definition.tiers)?;
-            if definition.has_expressions() || definition.tiers.iter().any(|tier| tier.calendar.is_some()) {
+            let needs_distinct_version = |aggregate: &Aggregate| {
+                matches!(aggregate, Aggregate::DistinctPlayers(Accuracy::Exact) | Aggregate::DistinctValues(_))
+            };
+            if definition.aggregates.iter().any(needs_distinct_version) {
+                rollup.version = DISTINCT_VERSION;
+            } else if definition.has_expressions() || definition.tiers.iter().any(|tier| tier.calendar.is_some()) {
                 rollup.version = COMPUTED_VERSION;
             }
             Ok(rollup)
@@ -529,7 +539,7 @@ mod tests {
             ("SELECT time_bucket('1 hour', event_time) AS b, sum(item) AS n FROM events GROUP BY 1", "sum"),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(distinct item) AS n FROM events GROUP BY 1",
-                "count(distinct player_id)",
+                "use approx_distinct(item)",
             ),
             (
                 "SELECT time_bucket('1 hour', event_time) AS b, count(*) AS n FROM events GROUP BY 1 HAVING count(*) > 1",

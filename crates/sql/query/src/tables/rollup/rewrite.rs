@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A rollup matches if it counts the same events and its buckets and groups subdivide those of the query. Quantiles and
-//! approximate player counts are merged from [`sketches`]. First and last values need exactly the rollup's own buckets
-//! and groups. So does `count(distinct player_id)`, which also needs the rollup's counts to be exact. The result
+//! `approx_distinct` are merged from [`sketches`]. First and last values need exactly the rollup's own buckets and
+//! groups. So does `count(distinct player_id)`, which only an exact set of players can serve. The result
 //! therefore equals that of the raw events (P4, rollup = raw), except that rollups sum floats exactly, and that
 //! `approx_distinct` may give a different estimate.
 //!
@@ -43,11 +43,11 @@ use datafusion::{
 use galoo_storage::rollup::{
     Aggregate, Definition, Group, Operand, OutputColumn,
     definition::Predicate,
-    read::{Edges, Parts, RollupRows, Slice, full_buckets, servable_from, without_bounds},
+    read::{Edges, full_buckets, servable_from, without_bounds},
 };
 
 use self::plan::{BUCKET, column, group_name, part_name, parts};
-use super::analyze::{APPROX_DISTINCT, ExprAnalyzer, GroupExpr, unaliased};
+use super::analyze::{ExprAnalyzer, GroupExpr, unaliased};
 use crate::{EventsTable, dialect::time_bucket, external, optimizer::pushdown};
 
 const DAY_MS: i64 = 86_400_000;
@@ -156,16 +156,10 @@ fn plan_best_match(
         }
     }
 
-    // Checking for exact player counts reads the rollup, so it is done last and stops at the first usable match.
-    matches.sort_by_key(|matched| Reverse(matched.rank()));
-    for matched in matches {
-        if query.accepts_estimates || query.is_exact(&matched)? {
-            return query.plan(&matched).map(Ok);
-        }
-        reasons.push(format!("{}: its distinct player counts are approximate", matched.definition.name));
+    match matches.iter().min_by_key(|matched| Reverse(matched.rank())) {
+        Some(matched) => query.plan(matched).map(Ok),
+        None => Ok(Err(reasons.join("; ").into())),
     }
-
-    Ok(Err(reasons.join("; ").into()))
 }
 
 /// An aggregate query over `events`, in the terms of rollup definitions.
@@ -180,8 +174,6 @@ struct AggregateQuery<'a> {
     conditions: Vec<Condition<'a>>,
     groups: Vec<GroupKey>,
     aggregates: Vec<Aggregate>,
-    /// Whether the query accepts an estimate for its distinct player counts.
-    accepts_estimates: bool,
 }
 
 struct Condition<'a> {
@@ -285,7 +277,6 @@ impl<'a> AggregateQuery<'a> {
             });
         }
 
-        let mut accepts_estimates = true;
         let mut aggregates = Vec::new();
         for expr in &aggregate.aggr_expr {
             let Expr::AggregateFunction(function) = unaliased(expr) else {
@@ -300,14 +291,10 @@ impl<'a> AggregateQuery<'a> {
                 },
                 None => parse(expr)?,
             };
-
-            // Both `count(distinct player_id)` and `approx_distinct(player_id)` parse to `DistinctPlayers`, and only
-            // the latter may return an estimate.
-            accepts_estimates &= read != Aggregate::DistinctPlayers || function.func.name() == APPROX_DISTINCT;
             aggregates.push(read);
         }
 
-        Ok(Self { aggregate, events, time_ms, has_time_filter, conditions, groups, aggregates, accepts_estimates })
+        Ok(Self { aggregate, events, time_ms, has_time_filter, conditions, groups, aggregates })
     }
 
     /// Matches the query against one rollup, or returns why the rollup cannot answer it.
@@ -367,7 +354,7 @@ impl<'a> AggregateQuery<'a> {
             }
 
             // With the same grouping, each rollup row is a result row. Otherwise rows are merged, which needs mergeable
-            // parts and can only estimate distinct players.
+            // parts.
             let is_bucket = |wanted: &GroupKey| match wanted {
                 GroupKey::Times { step_ms, is_bucket } => *is_bucket && *step_ms == width_ms,
                 GroupKey::Group(_) => false,
@@ -377,7 +364,6 @@ impl<'a> AggregateQuery<'a> {
                 && definition.groups.iter().all(wants);
             let wanted = match has_same_grouping {
                 true => Some(self.aggregates.clone()),
-                false if !self.accepts_estimates => None,
                 false => self.aggregates.iter().map(parts).collect::<Option<Vec<_>>>().map(|parts| parts.concat()),
             };
             let Some(wanted) = wanted else {
@@ -417,25 +403,6 @@ impl<'a> AggregateQuery<'a> {
         }
 
         not(reason)
-    }
-
-    /// Returns whether all matched buckets have exact distinct player counts rather than estimates.
-    fn is_exact(&self, matched: &RollupMatch) -> Result<bool> {
-        let definition = matched.definition.clone();
-        let buckets_ms = matched.buckets_ms.clone();
-        let parts = Parts::of(&definition, 0..definition.aggregates.len());
-        let slice = Slice { definition, tier: matched.tier, buckets_ms, parts };
-        let no_edges = Edges::default();
-        let edges = matched.edges.as_deref().unwrap_or(&no_edges);
-        let rows = RollupRows::with_edges(&self.events.views, &slice, edges, &self.events.cache);
-
-        let mut rows = rows.map_err(external)?;
-        while let Some(row) = rows.next().map_err(external)? {
-            if !row.is_exact() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// Returns the filters on the rollup's groups that make it count the same events as the query, or `None` if no such

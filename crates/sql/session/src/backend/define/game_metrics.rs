@@ -126,6 +126,9 @@ impl NodeSql {
                 }
             }
         }
+        for rollup in &rollups {
+            self.node.catalog().check_rollup_format(rollup).map_err(|error| sql_error(&error))?;
+        }
         if may_alter {
             let dropped = self.drop_metrics(game, &names).await?;
             warnings.extend(dropped.iter().map(|name| format!("{name:?} has been dropped with all its rows")));

@@ -249,24 +249,29 @@ impl Translator<'_> {
 
     /// Translates an aggregate. `f(x) FILTER (WHERE c)` becomes `f(CASE WHEN c THEN x END)`.
     pub(super) fn aggregate(&self, written: &Expr, planned: &Planned) -> Result<Aggregate, DefineError> {
-        use rollup::Function::{Avg, Count, CountDistinct, First, Last, Quantile};
+        use rollup::Function::{Avg, Count, CountDistinct, CountPlayers, First, Last, Quantile};
         let analyzer = ExprAnalyzer(self.events);
         let Expr::Function(call) = written else { return analyzer.function(planned) };
         let argument = arguments(call).first().map(|(_, first)| bare(first));
+        let aggregate = analyzer.function_over(planned, Some(Operand::default()))?;
+        let (function, filter) = (aggregate.function(), call.filter.as_deref());
+        if function == CountPlayers
+            && let Some(value) = argument.filter(|value| !is_column(value, "player_id"))
+        {
+            return Err(self.distinct_count_error(value));
+        }
+
         if let Ok(simple) = analyzer.function(planned)
-            && call.filter.is_none()
-            && (matches!(simple.function(), Avg | Quantile) && is_float_cast(argument)
+            && filter.is_none()
+            && (matches!(function, Avg | Quantile) && is_float_cast(argument)
+                || function == CountDistinct
                 || !argument.is_some_and(has_cast))
         {
             return Ok(simple);
         }
-        let aggregate = analyzer.function_over(planned, Some(Operand::default()))?;
-        let (function, filter) = (aggregate.function(), call.filter.as_deref());
         let value = match (function, argument) {
-            (CountDistinct, Some(argument)) if is_column(argument, "player_id") && filter.is_some() => None,
-            (CountDistinct, _) => {
-                return Err(unmaintainable("the only supported distinct aggregate is count(distinct player_id)"));
-            }
+            // The expression only selects the events whose players are counted.
+            (CountPlayers | CountDistinct, _) => None,
             (First | Last, _) if filter.is_some() && !aggregate.skips_nulls => {
                 return Err(unmaintainable(format!("{written}: FILTER requires IGNORE NULLS")));
             }
@@ -286,6 +291,18 @@ impl Translator<'_> {
             None => stored,
         };
         Ok(Aggregate { operand: Some(operand_of(stored)), ..aggregate })
+    }
+
+    /// Returns the error for `count(DISTINCT value)` of anything but the player id, which names the estimate to use.
+    fn distinct_count_error(&self, value: &Expr) -> DefineError {
+        let sql = syntax::text_of(value);
+        // `approx_distinct` takes neither floats nor rows.
+        let is_accepted = self.typed(sql.clone(), &[value]).is_ok_and(|stored| stored.r#type() != PropertyType::Float);
+        let estimated = if is_accepted { sql.clone() } else { format!("CAST({sql} AS TEXT)") };
+        unmaintainable(format!(
+            "count(DISTINCT {sql}) is not supported, because a rollup has exact distinct counts only of player_id; use \
+             approx_distinct({estimated}) for an estimate"
+        ))
     }
 }
 

@@ -13,7 +13,7 @@ use datafusion::{
     functions_aggregate::expr_fn::{count, max, min},
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, lit, utils::conjunction, when},
 };
-use galoo_storage::rollup::{Aggregate, definition::versions::RollupVersions};
+use galoo_storage::rollup::{Accuracy, Aggregate, definition::versions::RollupVersions};
 
 use super::{AggregateQuery, GroupKey, RollupMatch, sketches};
 use crate::rollup::{RollupTable, aggregate_type, analyze::unaliased};
@@ -48,6 +48,8 @@ pub(super) fn parts(aggregate: &Aggregate) -> Option<Vec<Aggregate>> {
             Some(vec![Aggregate::Total(operand.clone()), Aggregate::Count(Some(operand.clone()))])
         }
         Aggregate::First(..) | Aggregate::Last(..) => None,
+        // The sets of players have no size limit, so they do not leave the rollup's read.
+        Aggregate::DistinctPlayers(Accuracy::Exact) => None,
         _ => Some(vec![aggregate.clone()]),
     }
 }
@@ -88,7 +90,7 @@ impl AggregateQuery<'_> {
                     }
                     // Without GROUP BY there is a row even for empty input. Parent plans assume that a count is not
                     // nullable, and DataFusion infers that for this form of CASE.
-                    (Aggregate::Count(_) | Aggregate::DistinctPlayers, _) => {
+                    (Aggregate::Count(_) | Aggregate::DistinctPlayers(_) | Aggregate::DistinctValues(_), _) => {
                         when(first.clone().is_not_null(), first).otherwise(lit(0_i64))?
                     }
                     _ => first,

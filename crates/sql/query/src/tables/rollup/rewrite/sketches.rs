@@ -1,5 +1,5 @@
-//! The aggregate function that merges a rollup's sketches, for player counts and quantiles over wider buckets or fewer
-//! groups than the rollup has.
+//! The aggregate function that merges a rollup's sketches, for distinct counts and quantiles over wider buckets or
+//! fewer groups than the rollup has.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ impl Accumulator for SketchAccumulator {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         Ok(match self.0.value() {
-            Value::Int(players) => players.into(),
+            Value::Int(count) => count.into(),
             Value::Float(quantile) => quantile.into(),
             _ => ScalarValue::Float64(None),
         })

@@ -110,7 +110,7 @@ fn select(groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> String {
 async fn build_query(world: &Fixture, groups: &[&str], aggregates: &[&str], conditions: &[&str]) -> (String, bool) {
     let sql = select(groups, aggregates, conditions);
     let plan = world.ordered(&format!("EXPLAIN {sql}")).await.concat();
-    (sql, plan.contains("TableScan: r") || plan.contains("TableScan: hourly"))
+    (sql, plan.contains("TableScan: r"))
 }
 
 proptest! {
@@ -302,24 +302,4 @@ async fn repeated_rollup_reads_enable_cache_warming() {
         assert_eq!(empty.memory().0 > 0, is_restored);
     }
     assert!(cache.last_reads().expected(Instant::now() + Duration::from_secs(100)).is_empty());
-}
-
-/// A bucket with too many players to count exactly has an estimate, which only `approx_distinct` may use.
-#[tokio::test]
-async fn only_approx_distinct_uses_estimated_player_counts() {
-    let mut world = Fixture::empty();
-    let players = 1_500;
-    world.append((0..players).map(|player| event(&format!("p{player}"), player, "login", "")).collect());
-    let select = "SELECT time_bucket('1 hour', event_time) AS t, count(distinct player_id) AS p FROM events GROUP BY 1";
-    world.define(1, "hourly", select).await.expect("defined");
-    world.materialize();
-    let hour = ["time_bucket('1 hour', event_time)"];
-    let (exact, uses_rollup) = build_query(&world, &hour, &["count(distinct player_id)"], &[]).await;
-    assert!(!uses_rollup);
-    assert!(world.rows(&exact).await[0].contains(&format!(" {players} ")));
-    let (estimate, uses_rollup) = build_query(&world, &hour, &["approx_distinct(player_id)"], &[]).await;
-    assert!(uses_rollup);
-    let row = world.rows(&estimate).await.concat();
-    let found: i64 = row.split('|').nth(2).and_then(|cell| cell.trim().parse().ok()).expect("a number");
-    assert!((found - players).abs() < players / 20, "{found}");
 }
