@@ -41,7 +41,7 @@ pub async fn start(dir: &Path, count: usize, config: &str) -> Result<Cluster> {
     let file = dir.join("galoo.toml");
     std::fs::write(&file, config)?;
     let file = file.to_str().context("directory name is not valid UTF-8")?;
-    let mut cluster = Cluster::new(Galoo::new(binary()?), dir, count)?.with_arguments(&["--config", file]);
+    let mut cluster = Cluster::new(Galoo::new(binary()?), dir, count)?.with_arguments(&["--config", file]).verified();
     cluster.form().await?;
     Ok(cluster)
 }

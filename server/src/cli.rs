@@ -42,7 +42,7 @@ enum Command {
     Server(serve::ServerArgs),
     #[command(flatten)]
     Client(galoo_cli::Command),
-    /// Collect a debug bundle, or inspect the data directory of a stopped node without modifying it
+    /// Collect a debug bundle, verify derived data, or inspect the data directory of a stopped node without modifying it
     #[command(subcommand, after_help = "Example: galoo debug check /var/lib/galoo")]
     Debug(debug::DebugCommand),
     /// Rebuild a cluster from the data directories of a surviving minority; may lose acknowledged writes

@@ -1,4 +1,5 @@
-//! `galoo debug`: read-only inspection of a stopped node's data directory, and the [`bundle`] of a running cluster.
+//! `galoo debug`: read-only inspection of a stopped node's data directory, and the [`bundle`] and the
+//! [verification](verify) of running nodes.
 //!
 //! Inspection sees the storage engine as of its last flush. Entries applied after that exist only in the Raft log, and
 //! the node replays them when it starts.
@@ -6,6 +7,7 @@
 mod bundle;
 mod secrets;
 pub(crate) mod service;
+mod verify;
 
 use std::{
     path::{Path, PathBuf},
@@ -41,6 +43,10 @@ pub(super) enum DebugCommand {
     /// data
     #[command(after_help = "Example: galoo debug bundle --out incident.tar.gz")]
     Bundle(bundle::BundleArgs),
+    /// Compare a running node's rollups, game metrics, indexes and leaderboards with their sources; the exit code is 1
+    /// if any differs
+    #[command(after_help = "Example: galoo debug verify --addr 127.0.0.1:7400")]
+    Verify(verify::VerifyArgs),
     /// List the shards
     #[command(after_help = "Example: galoo debug shards /var/lib/galoo")]
     Shards(DataDirArgs),
@@ -112,6 +118,7 @@ fn family(name: &str) -> Result<Family, String> {
 pub(super) fn run(command: DebugCommand) -> Result<(), Failure> {
     match command {
         DebugCommand::Bundle(args) => bundle::run(&args),
+        DebugCommand::Verify(args) => verify::run(&args),
         DebugCommand::Shards(args) => shards(&args),
         DebugCommand::Sources(args) => sources(&args),
         DebugCommand::Rows { shard, family, limit } => rows(&shard, family, limit),

@@ -463,7 +463,8 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
         RowKind::Identity | RowKind::PendingAlias => {
             let fields = vec![("token", format!("{:016x}", number(rest)?)), ("player", text(rest)?)];
             match std::mem::take(rest) {
-                _ if kind == RowKind::PendingAlias => ("pending alias", fields, empty(value)?),
+                _ if kind == RowKind::PendingAlias && value.is_empty() => ("pending alias", fields, empty(value)?),
+                _ if kind == RowKind::PendingAlias => ("pending alias", fields, number(&mut &*value)?.to_string()),
                 [key::IDENTITY_ROW] => ("identity", fields, message::<record::Identity>(value)?),
                 _ => ("link", fields, message::<record::Link>(value)?),
             }

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | [`engine`] | ordered key-value storage. Only `engine::rocks` uses RocksDB. |
 //! | [`key`] | the layout of keys, and the rules of each [kind of row](key::RowKind) |
-//! | [`shard`] | the apply loop, views, splits, merges, snapshots, restores and erasure |
+//! | [`shard`] | the apply loop, views, splits, merges, snapshots, restores, erasure and the scrub of derived data |
 //! | `events` | appends, chunks, segments, row files, scans and compaction |
 //! | `state` | cells, their history, transactions and deduplication |
 //! | `features` | rollups, indexes, leaderboards, changes, aliases, jobs, large tables and topics |
@@ -32,7 +32,7 @@ mod state;
 pub use self::{
     events::{chunk, compaction, deletion, properties, row_file, scan, segment, ties},
     features::{alias, changes, index, large_table, leaderboard, rollup, topic::compaction as topic_compaction},
-    shard::{erasure, snapshot, view},
+    shard::{erasure, scrub, snapshot, view},
     state::{cell, columns},
 };
 pub use error::{Error, Result};

@@ -20,6 +20,7 @@ pub mod recount;
 mod relabel;
 mod replay;
 pub(crate) mod row_ranges;
+pub mod scrub;
 pub mod snapshot;
 pub(crate) mod split;
 pub mod view;

@@ -124,6 +124,7 @@ def create_games(cluster: Cluster, load: Load) -> list[str]:
     """Fills both games, and returns the players whose shards no slow node leads."""
     count, slow = len(cluster.nodes), cluster.nodes[-1]
     players = [f"p{number}" for number in range(PLAYERS)]
+    cluster.bare_because = "rollups would change the measurement"
     for name in GAMES:
         cluster.cli("game", "create", name, "--shards", str(count), "--groups", str(count))
         cluster.cli("leaderboard", "create", name, "top", "--cell", "stats:score", "--mode", "latest")

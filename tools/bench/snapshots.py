@@ -44,6 +44,7 @@ def median_query_ms(port: int, interval: float, seconds: float) -> float:
 def measure(galoo: str) -> dict[str, float]:
     figures = {}
     with running(galoo, 3, config="") as cluster:
+        cluster.bare_because = "rollups would change the measurement"
         cluster.cli("game", "create", "bench")
         addrs, port = ",".join(node.grpc for node in cluster.nodes), cluster.nodes[0].ports["pg"]
         figures["query ms, no writes"] = median_query_ms(port, 0.0, 1)

@@ -158,6 +158,8 @@ class GalooCluster(Cluster):
     start_seconds_max = START_SECONDS_MAX
     # `Server.spawn` gives the reason.
     has_process_groups = True
+    unverified_because = "a benchmark's data takes too long to compare"
+    bare_because = "rollups would change the measurement"
 
 
 class Galoo(Server):

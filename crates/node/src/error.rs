@@ -54,7 +54,7 @@ pub enum NodeError {
     #[error("{0}")]
     InvalidState(String),
     /// This many of the events of a correction were replaced after they were chosen. Choose them again.
-    #[error("could not serialize access: {0} of the events were updated after they were chosen")]
+    #[error("could not serialize access: {0} of the events were updated concurrently; repeat the statement")]
     EventsReplaced(usize),
     /// An I/O operation failed, stored data is unreadable or an invariant is broken. The operator must investigate.
     #[error("{0}")]

@@ -91,7 +91,12 @@ pub use self::{
         topic::catalog::SYSTEM_EVENTS_RETENTION_MS,
     },
     local::LocalNode,
-    maintenance::{Maintenance, retention_hold::periodic_table},
+    maintenance::{
+        Maintenance,
+        derived::{SCRUB_PAUSE_FACTOR, ScrubMode},
+        retention_hold::periodic_table,
+        scrubber::PASS_INTERVAL as SCRUB_INTERVAL,
+    },
     node::{Node, unix_ms},
     reads::{
         Reads,

@@ -3,6 +3,7 @@
 pub mod cold;
 pub(crate) mod cold_sweeper;
 pub(crate) mod compactor;
+pub(crate) mod derived;
 pub(crate) mod divergence;
 pub(crate) mod history_gc;
 pub(crate) mod indexer;
@@ -34,6 +35,8 @@ pub struct Maintenance {
     /// The replicas that this node has found to differ from its own.
     divergence: Divergence,
     pub(crate) failing_work: FailingWork,
+    /// The derived data that differs from its source.
+    pub(crate) derived: derived::Findings,
 }
 
 impl Maintenance {
@@ -46,6 +49,7 @@ impl Maintenance {
             purges: Purges::default(),
             divergence: Divergence::default(),
             failing_work: FailingWork::default(),
+            derived: derived::Findings::default(),
         })
     }
 }

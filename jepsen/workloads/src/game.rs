@@ -112,12 +112,10 @@ impl Driver<'_> {
     async fn play(&mut self, process: &mut Process) -> Result<()> {
         while process.proceed().await {
             let steps = self.generator.draw(&self.model);
-            let completion = self.run_steps(process, &steps).await?;
-            let outcomes = self.model.outcomes(&steps, completion.was_interrupted);
+            let commit_ms = self.run_steps(process, &steps).await?;
+            let outcomes = self.model.outcomes(&steps);
             self.reconcile(process, outcomes).await?;
-            if let ([Step { action: Action::Transact(writes), .. }], Some(commit_ms)) =
-                (steps.as_slice(), completion.commit_ms)
-            {
+            if let ([Step { action: Action::Transact(writes), .. }], Some(commit_ms)) = (steps.as_slice(), commit_ms) {
                 self.generator.add_checkpoint(&self.model, &writes[0].0, commit_ms);
             }
             for _ in 0..QUERIES_PER_ROUND {
@@ -133,8 +131,8 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Runs one step, or two concurrently, until they have succeeded.
-    async fn run_steps(&mut self, process: &mut Process, steps: &[Step]) -> Result<execute::Completion> {
+    /// Runs one step, or two concurrently, until they have succeeded. Returns the commit time of a lone transaction.
+    async fn run_steps(&mut self, process: &mut Process, steps: &[Step]) -> Result<Option<u64>> {
         let description = steps.iter().map(Step::to_string).collect::<Vec<_>>().join(" || ");
         if self.recent_steps.len() == RECENT_STEPS_MAX {
             self.recent_steps.pop_front();

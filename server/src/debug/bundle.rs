@@ -110,7 +110,7 @@ async fn collect<W: Write>(connection: &Connection, bundle: &mut Bundle<W>) -> R
     Ok(())
 }
 
-fn failure_of(status: tonic::Status) -> Failure {
+pub(super) fn failure_of(status: tonic::Status) -> Failure {
     match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => {
             Failure::Refused(format!("{}; pass --certs-dir with the operator certificate", status.message()))

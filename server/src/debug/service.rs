@@ -1,4 +1,4 @@
-//! The gRPC service that returns one node's part of a debug bundle.
+//! The gRPC service that returns one node's part of a debug bundle, and verifies its derived data.
 //!
 //! No report needs a quorum, and a report that fails or hangs does not affect the others. The gRPC layer admits only
 //! operators.
@@ -6,11 +6,11 @@
 use std::{sync::Arc, time::Duration};
 
 use galoo_node::{
-    Node, NodeHandle,
+    Node, NodeHandle, ScrubMode,
     access::{AuditEntry, Client},
 };
 use galoo_proto::debug::{
-    CollectRequest, CollectResponse, Report,
+    CollectRequest, CollectResponse, Report, VerifyRequest, VerifyResponse,
     diagnostics_server::{Diagnostics, DiagnosticsServer},
 };
 use tokio::{sync::Semaphore, time::timeout};
@@ -36,12 +36,19 @@ pub(crate) struct DiagnosticsService {
     node_handle: Arc<NodeHandle>,
     config: String,
     calls: Semaphore,
+    /// Admits one verification at a time.
+    verifications: Semaphore,
 }
 
 /// Returns the service of a node that runs with `config`.
 pub(crate) fn service(node_handle: Arc<NodeHandle>, config: &Config) -> DiagnosticsServer<DiagnosticsService> {
     let config = format!("galoo {}\n{config:#?}\n", env!("CARGO_PKG_VERSION"));
-    DiagnosticsServer::new(DiagnosticsService { node_handle, config, calls: Semaphore::new(CALLS_MAX) })
+    DiagnosticsServer::new(DiagnosticsService {
+        node_handle,
+        config,
+        calls: Semaphore::new(CALLS_MAX),
+        verifications: Semaphore::new(1),
+    })
 }
 
 #[tonic::async_trait]
@@ -71,6 +78,15 @@ impl Diagnostics for DiagnosticsService {
         let others = topology.unwrap_or_default().nodes.into_iter().filter(|node| node.id != node_id);
         let peers = others.map(|node| (node.id, node.addr)).collect();
         Ok(Response::new(CollectResponse { node_id, reports, peers }))
+    }
+
+    async fn verify(&self, _: Request<VerifyRequest>) -> Result<Response<VerifyResponse>, Status> {
+        let _permit = self.verifications.acquire().await;
+        let node = self.node_handle.starting_node()?;
+        let incomplete = || Status::unavailable("some shards could not be read; see `galoo status`");
+        let mut differences = node.scrub_derived(ScrubMode::Verify).await.ok_or_else(incomplete)?;
+        differences.extend(galoo_sql::summarizer::verify(node).await?);
+        Ok(Response::new(VerifyResponse { differences }))
     }
 }
 

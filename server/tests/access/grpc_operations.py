@@ -135,7 +135,7 @@ def table():
         yield from ((f"Admin.{name}", allowed, fields) for name in names.split())
     for service, names in [
         ("Access", "ChangeAccess ListAccess"),
-        ("Diagnostics", "Collect"),
+        ("Diagnostics", "Collect Verify"),
         ("Backup", "CreateBackup CancelBackup ListBackups VerifyBackups SetBackupSchedule ReleaseRepository"),
         ("Backup", "GetBackupStatus"),
         ("Restore", "StartRestore GetRestore CancelRestore ResumeRetention"),

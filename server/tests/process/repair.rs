@@ -71,6 +71,46 @@ fn tie_keys_and_removed_aliases_survive_a_split_a_dead_node_and_a_restore() {
     run_aliases("rewrites_under_faults");
 }
 
+fn run_derived(scenario: &str) {
+    run_script("repair/derived.py", "import psycopg", &[scenario]);
+}
+
+#[test]
+fn an_update_during_the_removal_of_an_alias_loses_no_event() {
+    run_derived("update_during_removal");
+}
+
+#[test]
+fn an_updated_event_keeps_its_alias_and_its_session() {
+    run_derived("update_keeps_link_and_place");
+}
+
+#[test]
+fn a_correction_of_events_that_were_replaced_meanwhile_fails() {
+    run_derived("conflicts");
+}
+
+#[test]
+fn rollups_stay_exact_after_a_split_under_retention() {
+    run_derived("split_under_retention");
+}
+
+#[test]
+fn rollups_that_filter_players_follow_the_removal_of_an_alias() {
+    run_derived("filtered_players");
+}
+
+#[test]
+fn rollups_omit_a_forgotten_player_at_once_and_after_a_crash() {
+    run_derived("erasure_and_crash");
+}
+
+#[test]
+#[ignore = "full tier: builds and runs the previous release"]
+fn rollups_that_the_previous_release_has_damaged_heal_or_are_reported() {
+    run_derived("healing");
+}
+
 fn run_published(scenario: &str) {
     run_script("repair/published.py", "import psycopg, pyarrow, pyiceberg", &[scenario]);
 }

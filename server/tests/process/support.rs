@@ -5,6 +5,7 @@
 //! fails. The helpers panic on failure.
 
 use std::{
+    cell::Cell,
     env,
     io::{self, Read, Write},
     net::{SocketAddr, TcpStream},
@@ -58,8 +59,21 @@ pub fn report(import: Child) -> Value {
     serde_json::from_slice(&output.stdout).expect("a report")
 }
 
-/// A running `galoo server`; dropping it kills it.
+/// Verifies the derived data of the node at an address when it is dropped, unless the test has already failed.
+struct Verification(SocketAddr);
+
+impl Drop for Verification {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            binary().verify_derived(self.0);
+        }
+    }
+}
+
+/// A running `galoo server`. Dropping it verifies its derived data, and kills it.
 pub struct Server {
+    /// Declared first, so that it is dropped while the process runs.
+    verification: Verification,
     process: Process,
     grpc: SocketAddr,
     pg: SocketAddr,
@@ -82,7 +96,8 @@ impl Server {
             let mut process = Process::start(command, &data_dir.with_extension("stderr"))?;
             let line = process.wait_for_line("galoo ready ").await?;
             let address = |key| address_of(&line, key).unwrap_or_else(|| panic!("no address {key} in '{line}'"));
-            Ok(Server { grpc: address("grpc="), pg: address("pg="), http: address("http="), process })
+            let grpc = address("grpc=");
+            Ok(Server { verification: Verification(grpc), grpc, pg: address("pg="), http: address("http="), process })
         })
     }
 
@@ -103,16 +118,20 @@ impl Server {
 
     /// Sends SIGTERM and returns the exit status. Panics if the server does not exit in time.
     pub fn stop(self) -> ExitStatus {
+        drop(self.verification);
         done(self.process.stop())
     }
 
     /// Waits until the server exits on its own and returns the exit status.
     pub fn gone(self) -> ExitStatus {
+        std::mem::forget(self.verification);
         done(self.process.gone())
     }
 
     /// Simulates a process crash with SIGKILL and waits until the server has exited.
     pub fn kill9(mut self) {
+        // A verification would delay the crash.
+        std::mem::forget(self.verification);
         self.process.kill().expect("runs");
         done(self.process.gone());
     }
@@ -125,12 +144,31 @@ fn address_of(line: &str, key: &str) -> Option<SocketAddr> {
 
 /// Chooses ports, and data directories below `dir`, for `nodes` nodes without starting them.
 pub fn cluster(dir: &Path, nodes: usize) -> Cluster {
-    Cluster::new(binary(), dir, nodes).expect("free ports")
+    Cluster::new(binary(), dir, nodes).expect("free ports").verified()
 }
 
-/// Runs the `galoo` CLI to completion.
+thread_local! {
+    static IS_BARE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Keeps [`galoo`] from giving the current test's games the standing rollups.
+pub fn bare_because(_reason: &str) {
+    IS_BARE.set(true);
+}
+
+/// Runs the `galoo` CLI to completion. A new game gets the standing rollups.
 pub fn galoo(arguments: &[&str]) -> Output {
-    done(binary().output(arguments))
+    let output = done(binary().output(arguments));
+    let addr = arguments.iter().skip_while(|argument| **argument != "--addr").nth(1);
+    if let (["game", "create", game, ..], Some(addr)) = (arguments, addr)
+        && output.status.success()
+        && !IS_BARE.get()
+    {
+        let script = include_str!("../../../tools/harness/standing_rollups.sql");
+        let created = galoo_reads(&["sql", "--game", game, "--addr", addr], script);
+        assert!(created.status.success(), "standing rollups: {}", String::from_utf8_lossy(&created.stderr));
+    }
+    output
 }
 
 /// Runs the `galoo` CLI to completion with `text` on its standard input.

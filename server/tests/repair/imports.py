@@ -54,8 +54,8 @@ def options(binary):
             ('UPDATE events SET price = 5 WHERE "order" = 0', "UPDATE 1"),
         )
         receipt = load(cluster, "--undo", first, *ids)["receipt"]
-        expect_equal([entry.split()[:2] for entry in receipt], [["sink", '"forward"'], ["events", "were"]], "receipt")
-        session.check_totals(201, 2005)
+        expect_equal([entry.split()[:2] for entry in receipt], [["sink", '"forward"']], "receipt")
+        session.check_totals(200, 2000)
         wait_for_rebuild(cluster)
 
 
@@ -80,19 +80,15 @@ def aliases(binary):
         merged = [("kim", 2), ("lee", 1), ("phone", 1)]
         wait_until(lambda: session.run(players) == merged, "the moved event")
 
-        # Without the option, the alias stays. The second import stores the anonymous event after it exists.
-        for _ in range(2):
-            undone = load(cluster, "--undo", export)
-            expect_equal((undone["events"], len(undone["receipt"])), (4, 1), "the undo")
-            session.check((players, []))
-            expect_equal(results(), [0, 1, 1], "after the undo")
-            wait_until(lambda: session.run(players) == merged, "the forwarded event")
-        load(cluster, "--undo", export)
+        # An undo also finds the events that an update, or the removal of their alias, has replaced.
+        session.check(("UPDATE events SET level = 1 WHERE player_id = 'kim'", "UPDATE 2"))
         cluster.cli("alias", "--game", "g", "--remove", "tablet")
+        expect_equal(load(cluster, "--undo", export)["receipt"], [], "the undo")
+        session.check((players, []))
         expect_equal(results(), [1, 0, 1], "after the removal")
         wait_until(lambda: session.run(players) == merged, "the moved event")
 
-        undone = load(cluster, "--undo", "--remove-aliases", export)
+        undone = load(cluster, "--undo", export)
         expect_equal((undone["events"], undone["aliases_removed"], undone["receipt"]), (4, 1, []), "the undo")
         session.check((players, []))
         cluster.cli("put", "--game", "g", "tablet", "wallet:gold", "5")

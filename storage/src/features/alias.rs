@@ -8,7 +8,7 @@
 //! There are no chains: an alias has no aliases, and a player with aliases cannot become one.
 //!
 //! A [correction](crate::deletion::plan) deletes both forms in one transaction. A replacement is a new event of the
-//! alias, which moves again.
+//! alias, which moves again. Snapshots wait for that, so that the player does not lack the event in between.
 //!
 //! An alias is removed in three steps, each of which can be repeated. It *leaves*, which stops its moves. A correction
 //! then deletes the copies and replaces the originals with new events. Only then do the two ids forget each other, so
@@ -31,7 +31,7 @@ pub mod plan;
 pub mod twins;
 
 use galoo_proto::{
-    Keyspace, Token,
+    Hlc, Keyspace, Token,
     record::{Identity, Move},
 };
 use prost::Message;
@@ -46,6 +46,9 @@ use crate::{
 
 /// The maximum number of moves that a rollup catches up with one by one.
 const MOVES_READ_MAX: u64 = 65_536;
+
+/// How long after a replacement a shard may still have updated events that are about to move.
+const RETURN_MS_MAX: u64 = 60_000;
 
 /// Which of a moved event's two forms a view shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +147,26 @@ impl View {
             }
         }
         Ok(aliases)
+    }
+
+    /// Returns whether the view may show a recently updated event under its alias, although it had moved before.
+    pub fn may_have_returning_events(&self) -> bool {
+        self.state().pending_aliases > 0
+            && self.read_time().millis() < Hlc(self.state().replaced_hlc).millis() + RETURN_MS_MAX
+    }
+
+    /// Like [`Self::may_have_returning_events`], but reads the pending marks in order to be certain.
+    pub fn has_returning_events(&self) -> Result<bool> {
+        let range = RowKind::PendingAlias.all(self.keyspace());
+        let mut rows = self.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+        while let Some((key, mut row)) = rows.next()? {
+            if let Some(replaced_seq) = key::take_u64(&mut row)
+                && self.identity(&player_of(key)?.0)?.moved_seq < replaced_seq
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns up to `limit` aliases that may have events to move, in token order.

@@ -17,6 +17,7 @@ pub mod maintenance;
 pub mod query;
 pub(crate) mod unique;
 pub(crate) mod values;
+pub(crate) mod verify;
 
 use galoo_proto::{
     Keyspace,

@@ -26,6 +26,7 @@ mod node;
 mod ranking;
 mod read;
 pub(crate) mod tree;
+pub(crate) mod verify;
 pub(crate) mod view;
 
 use galoo_proto::{

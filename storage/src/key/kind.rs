@@ -221,7 +221,7 @@ row_kinds! {
     PartitionPipe     = 0x14: Topics,        Start,     Move,   Anonymous,  Omitted,   Owner, Files;
     /// `token u64, player text, 0x00 -> Identity`, and `token u64, player text, 0x01, first seq u64 -> Link`
     Identity          = 0x15: Aliases,       Start,     Move,   AtToken,    Identity,  Owner, Files;
-    /// `token u64, player text -> empty`: an alias with events to move.
+    /// `token u64, player text -> [seq u64]`: an alias with events to move, and its last replacement of a moved one.
     PendingAlias      = 0x16: Aliases,       Start,     Move,   AtToken,    Derived,   Owner, Files;
     /// `seq / 65,536 u64 -> MovedBlock`
     MovedBlock        = 0x17: Aliases,       Nowhere,   Both,   Anonymous,  Omitted,   Age,   Shared;

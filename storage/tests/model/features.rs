@@ -13,7 +13,9 @@ use galoo_proto::{
 };
 use galoo_storage::{
     compaction::rewrite_rows,
+    engine::WriteBatch,
     key::{Expiry, RowKind},
+    scrub::{Derived, Scrub},
 };
 use proptest::strategy::Union;
 
@@ -209,7 +211,21 @@ impl GameModel {
         self.align_clock();
         if !matches!(step, GameStep::Feature(_) | GameStep::Copy(_) | GameStep::Flush | GameStep::BackUp) {
             self.features.iter_mut().for_each(|feature| feature.check(&self.game));
+            assert_eq!(self.scrub(), []);
         }
+    }
+
+    /// Returns the derived data in which a scrub finds a difference.
+    fn scrub(&self) -> Vec<Derived> {
+        let mut found = Vec::new();
+        for view in self.game.views() {
+            let mut scrub = Scrub::of_shard(&view).expect("plans");
+            while !scrub.is_done() {
+                let difference = scrub.step(std::slice::from_ref(&view), usize::MAX).expect("compares");
+                found.extend(difference.map(|difference| difference.derived));
+            }
+        }
+        found
     }
 
     fn forget(&mut self, feature: usize, player: usize, purges: bool) {
@@ -300,6 +316,28 @@ fn the_model_stores_every_kind_of_row() {
     kinds.extend(model.game.rows().iter().filter_map(kind_of));
     let missing: Vec<_> = RowKind::ALL.iter().filter(|kind| !kinds.contains(kind)).collect();
     assert!(missing.is_empty(), "no feature's `fill` stores {missing:?}");
+}
+
+#[test]
+fn a_scrub_finds_each_lost_row_of_an_index_or_a_leaderboard() {
+    let model = GameModel::new(&all_features(), true);
+    assert_eq!(model.scrub(), []);
+
+    // A leaderboard's key has a prefix of 26 bytes, and then 1 for an entry.
+    let is_entry = |row: &Row| kind_of(row) == Some(RowKind::Leaderboard) && row.1.get(26) == Some(&1);
+    let is_indexed = |row: &Row| matches!(kind_of(row), Some(RowKind::IndexEntry | RowKind::IndexOrigin));
+    for is_wanted in [&is_entry as &dyn Fn(&Row) -> bool, &is_indexed] {
+        let rows: Vec<Row> = model.game.rows().into_iter().filter(is_wanted).collect();
+        assert!(rows.len() > 2);
+        for (family, key, value) in [0, rows.len() / 2, rows.len() - 1].map(|position| rows[position].clone()) {
+            let (mut lose, mut restore) = (WriteBatch::default(), WriteBatch::default());
+            lose.delete(family, key.clone());
+            restore.put(family, key.clone(), value);
+            model.game.engine().write(lose).expect("writes");
+            assert_eq!(model.scrub().len(), 1, "without {key:?}");
+            model.game.engine().write(restore).expect("writes");
+        }
+    }
 }
 
 /// Takes the rows of every kind through each operation once.

@@ -67,7 +67,8 @@ pub struct Node {
     pub security: Security,
 }
 
-/// The nodes of one cluster. Dropping it kills the running nodes, and prints the logs during a panic.
+/// The nodes of one cluster. Dropping it kills the running nodes, and prints the logs during a panic. Otherwise it first
+/// verifies their derived data, if the cluster is [`Self::verified`].
 pub struct Cluster {
     galoo: Galoo,
     certs_dir: PathBuf,
@@ -78,6 +79,7 @@ pub struct Cluster {
     /// Extra environment variables for every node.
     variables: Vec<(String, OsString)>,
     group: ProcessGroup,
+    is_verified: bool,
 }
 
 /// The process group of the nodes, which determines whether a terminal's Ctrl-C reaches them.
@@ -122,7 +124,14 @@ impl Cluster {
             arguments: Vec::new(),
             variables: Vec::new(),
             group: ProcessGroup::Shared,
+            is_verified: false,
         })
+    }
+
+    /// Makes `drop` panic if a running node has derived data that differs from its source.
+    pub fn verified(mut self) -> Self {
+        self.is_verified = true;
+        self
     }
 
     /// Runs each node in its own process group. Ctrl-C then reaches only the parent process, which must stop the nodes.
@@ -377,6 +386,9 @@ impl Drop for Cluster {
                 // Ignore write errors: a closed stderr must not cause a second panic.
                 let _ = writeln!(std::io::stderr(), "--- {}", process::end_of(&node.log));
             }
+        } else if self.is_verified {
+            let running = self.nodes.iter().zip(&self.running).filter(|(_, process)| process.is_some());
+            running.for_each(|(node, _)| self.galoo.verify_derived(node.grpc));
         }
     }
 }

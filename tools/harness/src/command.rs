@@ -2,6 +2,7 @@
 
 use std::{
     ffi::OsString,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Output, Stdio},
     time::Duration,
@@ -13,6 +14,9 @@ use tokio::process::Command;
 
 /// Timeout for a command. The slowest one is an import of two million events on a busy machine.
 const COMMAND_MAX: Duration = Duration::from_secs(1_200);
+
+/// Timeout for the verification of a node that may not respond.
+const VERIFY_SECONDS_MAX: &str = "10";
 
 /// Runs a command to completion and returns its output. After `run_max`, kills the command and returns an error.
 pub async fn output(mut command: Command, run_max: Duration) -> Result<Output> {
@@ -65,6 +69,19 @@ impl Galoo {
             bail!("galoo {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
         }
         Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Panics if the node at `grpc` has derived data that differs from its source. Blocks, so that `drop` can call it.
+    ///
+    /// A test may leave a node unable to compare anything, for example without a quorum. That is no failure.
+    pub fn verify_derived(&self, grpc: SocketAddr) {
+        let mut command = std::process::Command::new("timeout");
+        command.arg(VERIFY_SECONDS_MAX).arg(&self.binary);
+        command.args(["debug", "verify", "--json", "--addr", &grpc.to_string()]).stdin(Stdio::null());
+        let output = command.envs(self.variables.iter().map(|(name, value)| (name, value))).output().expect("runs");
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let differences = &report["differences"];
+        assert!(differences.as_array().is_none_or(Vec::is_empty), "the derived data of {grpc} is wrong: {differences}");
     }
 
     /// Runs a command with `--json` and parses its output. Empty output gives `null`.

@@ -152,7 +152,11 @@ impl StatusReporter {
             cluster_version_max: galoo_proto::ClusterVersion::NEWEST.number(),
             clock_problem: self.clock.clock_problem().unwrap_or_default(),
             backlog_problem: self.local.compaction_backlog().problem().unwrap_or_default(),
-            failing_work: self.maintenance.failing_work.describe(),
+            failing_work: [
+                self.maintenance.derived.describe(&self.local.meta()),
+                self.maintenance.failing_work.describe(),
+            ]
+            .concat(),
             stalled: self.local.stalled_replicas().into_iter().map(stalled_replica).collect(),
             health: Some(self.local.own_health()),
         })

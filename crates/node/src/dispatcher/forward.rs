@@ -220,7 +220,7 @@ impl Dispatcher {
     }
 
     /// Replicates a shard's command and returns its outcome.
-    pub(crate) async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
+    pub async fn propose(self: &Arc<Self>, shard: ShardId, body: Body) -> Result<Outcome, NodeError> {
         let capacity = CapacityCheck::of(&body);
         self.propose_encoded(shard, Self::encode_command(self.local.cluster_version(), shard, body), capacity).await
     }

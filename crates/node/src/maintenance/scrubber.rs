@@ -5,6 +5,8 @@
 //! - A cold segment is not downloaded. Only the existence and the size of its object are checked.
 //! - A corrupt engine makes the node wipe and rejoin ([`crate::lifecycle::rejoin`]).
 //! - A corrupt Raft log file is harmless until one of its entries is read, but it prevents the node from starting.
+//!
+//! [`super::derived`] checks that intact data is also right.
 
 use std::{
     ops::ControlFlow,
@@ -25,9 +27,9 @@ use crate::{
 components!(local: LocalNode, reads: Reads);
 
 /// Interval between the starts of two passes.
-const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+pub const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Delay before the first pass, so that scrubbing does not compete with startup.
-const START_DELAY: Duration = Duration::from_secs(30);
+pub(super) const START_DELAY: Duration = Duration::from_secs(30);
 /// Pause factor. The scrubber's rate is low enough that it need not pause for client writes.
 const REST: u32 = 0;
 /// The bytes charged for checking a cold segment, which limits the rate of requests to the store.

@@ -16,7 +16,7 @@ use galoo_proto::{
     command::{Committed, Lock},
 };
 use galoo_storage::view::View;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     locks::read_locks,
@@ -29,6 +29,11 @@ use crate::{NodeError, Reads, blocking, cluster::replication::DriverError, node:
 const SHARING_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long a read of events tries with only the commits paused, before it pauses all writes.
 const COMMIT_PAUSE_ATTEMPTS_MAX: Duration = Duration::from_millis(500);
+
+/// How long a read of events waits for the replacements of moved events to move too, and how often it checks. That
+/// takes milliseconds, unless a node has failed.
+const RETURN_WAIT_MAX: Duration = Duration::from_secs(5);
+const RETURN_POLL: Duration = Duration::from_millis(5);
 
 /// The data that a snapshot's reader needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -66,6 +71,16 @@ pub(super) async fn unresolved_in(views: &[View]) -> Result<Option<Vec<(Lock, Co
     if views.iter().any(View::has_locks) { read_locks(views, unresolved).await } else { Ok(Some(Vec::new())) }
 }
 
+/// Returns whether one of the views shows an updated event under its alias instead of its player.
+async fn has_returning_events(views: &[View]) -> Result<bool, NodeError> {
+    let views: Vec<View> = views.iter().filter(|view| view.may_have_returning_events()).cloned().collect();
+    if views.is_empty() {
+        return Ok(false);
+    }
+    let read = move || views.iter().map(View::has_returning_events).collect::<galoo_storage::Result<Vec<_>>>();
+    Ok(blocking(read).await??.contains(&true))
+}
+
 impl Reads {
     /// Returns views of all shards of a game that show one instant between the call and its return. They contain
     /// each transaction completely or not at all, and decide by one time which cells have expired.
@@ -82,8 +97,15 @@ impl Reads {
     ) -> Result<Vec<View>, NodeError> {
         // The read must have time to finish before the snapshot expires.
         staleness.age_max = staleness.age_max.min(self.local.config().read_age_max / 2);
-        let views = self.open_snapshot(game, None, content, staleness).await?;
-        Ok(self.at_common_read_time(views))
+        let deadline = Instant::now() + RETURN_WAIT_MAX;
+        loop {
+            let views = self.open_snapshot(game, None, content, staleness).await?;
+            if content == Content::State || Instant::now() >= deadline || !has_returning_events(&views).await? {
+                return Ok(self.at_common_read_time(views));
+            }
+            staleness.not_before = Some(std::time::Instant::now());
+            sleep(RETURN_POLL).await;
+        }
     }
 
     /// Like [`Self::game_snapshot`], for the state of the shards that own `tokens`.

@@ -22,8 +22,8 @@ use crate::{
     },
     lifecycle::rejoin,
     maintenance::{
-        cold_sweeper, compactor, divergence, indexer, merger, offloader, recounter, repair, row_builder, row_merger,
-        scrubber, sparse_rows,
+        cold_sweeper, compactor, derived, divergence, indexer, merger, offloader, recounter, repair, row_builder,
+        row_merger, scrubber, sparse_rows,
     },
     runtime::resources::memory::{self, QueryMemory},
     writes::transaction_sweeper,
@@ -85,6 +85,7 @@ impl Workers {
             start!(low_priority, cold_sweeper),
             start!(low_priority, offloader),
             start_with_reservation!(compactor),
+            start_with_reservation!(derived),
             start_with_reservation!(divergence),
             start_with_reservation!(indexer),
             start_with_reservation!(materializer),

@@ -113,8 +113,8 @@ fn rollup_erasure_status(rollup: &Rollup, footprint: Option<&PlayerFootprint>, r
     let planned = match rollup.erasure() {
         _ if names_players(rollup) => return entry("removed", CLEAN_FILES),
         Policy::Keep => return entry("kept: it names nobody", ""),
-        Policy::Subtract => "to be taken out before the events go",
-        Policy::Recompute => "to be made anew without the player before the events go",
+        Policy::Subtract => "subtracted",
+        Policy::Recompute => "recomputed without the player",
     };
     let incomplete = |done: &str, clean: &str| ErasedPlace { incomplete: true, ..entry(done, clean) };
     match reaches.as_ref().map(|reaches| reaches.get(&rollup.name)) {

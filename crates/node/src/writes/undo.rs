@@ -29,6 +29,8 @@ const ATTEMPTS_MAX: usize = 10;
 
 const QUARANTINE_NOTE: &str =
     "events that were quarantined stay, even if they were replayed; run PURGE QUARANTINE before a new import";
+const UPDATED_NOTE: &str =
+    "the import is from before cluster version 5; those of its events that were updated back then may stay";
 
 /// The appends of one source in one shard.
 #[derive(PartialEq)]
@@ -45,6 +47,8 @@ struct Part {
 struct Import {
     parts: Vec<Part>,
     events: u64,
+    /// Whether a shard may have replaced some of the events without a trace.
+    may_be_updated: bool,
     /// The deletions of the first [`CORRECTED_EVENTS_MAX`] events that remain, or of their replacements.
     deletions: Vec<EventChange>,
 }
@@ -60,6 +64,9 @@ impl Import {
                 let shard = view.shard();
                 let appends = view.source_appends(id, registered_at)?.ok_or_else(|| unknown(shard, registered_at))?;
                 import.events += view.count_appended(&appends)?;
+                let replaced_hlc = view.state().replaced_hlc;
+                import.may_be_updated |=
+                    appends.iter().any(|append| !append.has_traced_replacements && append.hlc < replaced_hlc);
                 import.parts.push(Part { shard, range: view.range(), producer_id: id.clone(), registered_at, appends });
             }
         }
@@ -165,6 +172,9 @@ impl Writes {
             Some(earliest_ms) => self.correction_receipt(game, earliest_ms).await?,
             None => Vec::new(),
         };
+        if import.may_be_updated {
+            receipt.push(UPDATED_NOTE.to_owned());
+        }
         if self.dispatcher.game(game).await?.record.ingest_policy.is_some() {
             receipt.push(QUARANTINE_NOTE.to_owned());
         }

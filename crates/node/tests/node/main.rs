@@ -8,6 +8,7 @@ mod aliases;
 mod catalog;
 mod changes;
 mod cluster;
+mod derived;
 mod edits;
 mod harness;
 mod ingest;

@@ -10,7 +10,6 @@ use galoo_proto::{
     data::{AliasPair, AliasRequest, AppendRequest, alias_result},
     value::Event,
 };
-use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -28,41 +27,31 @@ use crate::{
 /// which a fault holds back a request.
 const LATE_EFFECT_PAUSE: Duration = Duration::from_secs(12);
 
-#[derive(Serialize)]
-pub(super) struct Completion {
-    /// The commit time of a transaction that ran alone, in Unix milliseconds.
-    pub(super) commit_ms: Option<u64>,
-    /// Whether an attempt has failed.
-    pub(super) was_interrupted: bool,
-}
-
-/// Completes one step, or two concurrently on different sessions.
+/// Completes one step, or two concurrently on different sessions. Returns the commit time of a transaction that ran
+/// alone, in Unix milliseconds.
 pub(super) async fn complete_all(
     sessions: &mut [Session; 5],
     game: &str,
     steps: &[Step],
-) -> Result<Completion, Failure> {
+) -> Result<Option<u64>, Failure> {
     let [first_session, second_session, ..] = sessions;
     let first = complete(first_session, game, &steps[0]);
     let Some(second) = steps.get(1) else { return first.await };
-    let (first, second) = try_join(first, complete(second_session, game, second)).await?;
-    Ok(Completion { commit_ms: None, was_interrupted: first.was_interrupted || second.was_interrupted })
+    try_join(first, complete(second_session, game, second)).await.map(|_| None)
 }
 
-async fn complete(session: &mut Session, game: &str, step: &Step) -> Result<Completion, Failure> {
+async fn complete(session: &mut Session, game: &str, step: &Step) -> Result<Option<u64>, Failure> {
     sleep(step.delay).await;
     let started = Instant::now();
-    let mut was_interrupted = false;
     loop {
         // The future of an attempt is large, because it has those of all calls.
         let failure = match Box::pin(attempt(session, game, step)).await {
-            Ok(commit_ms) => return Ok(Completion { commit_ms, was_interrupted }),
+            Ok(commit_ms) => return Ok(commit_ms),
             Err(failure) => failure,
         };
         if started.elapsed() > FAILING_MAX {
             return Err(failure);
         }
-        was_interrupted = true;
         let may_apply_late = matches!(failure, Failure::Unknown(_)) && !is_fenced(&step.action);
         sleep(if may_apply_late { LATE_EFFECT_PAUSE } else { RETRY_PAUSE }).await;
     }

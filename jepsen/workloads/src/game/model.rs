@@ -183,29 +183,10 @@ impl Model {
         self.aliases.get(id).cloned().unwrap_or_else(|| id.to_owned())
     }
 
-    /// Returns the games that one step, or two concurrent ones, may leave. `was_interrupted` means a retry.
-    pub(super) fn outcomes(&self, steps: &[Step], was_interrupted: bool) -> Vec<Self> {
+    /// Returns the games that one step, or two concurrent ones, may leave.
+    pub(super) fn outcomes(&self, steps: &[Step]) -> Vec<Self> {
         let [first, second] = steps else { return vec![self.after(&steps[0])] };
-        let mut outcomes = Vec::new();
-        for (earlier, later) in [(first, second), (second, first)] {
-            let between = self.after(earlier);
-            let serial = between.after(later);
-
-            // An `UPDATE` skips the events that changed between its query and its commit. A failed removal of an alias
-            // hides the alias's events from every statement until it is repeated.
-            let is_hiding = was_interrupted && matches!(earlier.action, Action::Unalias(_));
-            if is_hiding || matches!(later.action, Action::Update { .. }) {
-                let mut skipped = serial.clone();
-                for (number, event) in &between.data.events {
-                    if self.data.events.get(number) != Some(event) {
-                        skipped.data.events.insert(*number, event.clone());
-                    }
-                }
-                outcomes.push(skipped);
-            }
-            outcomes.push(serial);
-        }
-        outcomes
+        vec![self.after(first).after(second), self.after(second).after(first)]
     }
 
     /// Returns the game that has the `observed` data. Outcomes differ otherwise only in the ids that were forgotten.
@@ -235,10 +216,7 @@ impl Model {
                     self.data.events.insert(*number, Event { owner, ..event.clone() });
                 }
             }
-            // The replacement of an updated event does not belong to the import.
-            Action::Undo { events, .. } => {
-                self.data.events.retain(|number, event| !events.contains(number) || event.revision > 0);
-            }
+            Action::Undo { events, .. } => self.data.events.retain(|number, _| !events.contains(number)),
             Action::Delete { scope, .. } => self.data.events.retain(|number, event| !event.is_selected(*number, scope)),
             Action::Update { scope, assignment, .. } => {
                 for (number, event) in &mut self.data.events {
@@ -316,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_during_the_removal_of_an_alias_may_skip_an_event_but_not_lose_it() {
+    fn an_update_during_the_removal_of_an_alias_neither_skips_nor_loses_an_event() {
         let moved = Event { sender: "d0".to_owned(), event_type: "play".to_owned(), ..Event::of_rollback("p0") };
         let mut model = Model::initial();
         model.aliases.insert("d0".to_owned(), "p0".to_owned());
@@ -324,12 +302,12 @@ mod tests {
         let update = Action::Update { scope: Scope::Game, assignment: Assignment::Amount(7), block: None };
         let steps = [(2, update), (3, Action::Unalias("d0".to_owned()))];
         let steps = steps.map(|(number, action)| Step { number, delay: Duration::ZERO, action });
-        let outcomes = model.outcomes(&steps, false);
+        let outcomes = model.outcomes(&steps);
 
         let returned = Event { owner: "d0".to_owned(), ..moved.clone() };
         for (event, anomaly) in [
             (Some(Event { amount: 7, revision: 2, ..returned.clone() }), None),
-            (Some(returned), None),
+            (Some(returned), Some("wrong-events")),
             (Some(moved), Some("wrong-events")),
             (None, Some("lost-events")),
         ] {

@@ -211,9 +211,14 @@ impl Request {
             Self::Timeline(player) => {
                 let scan = session.client().await?.game(game).scan().player(player);
                 let events = scan.all().await?;
+                // A scan orders the events of one millisecond by their sequence numbers, which an update changes.
                 let mut numbers = Vec::new();
-                for event in events {
-                    numbers.push(event_number(&event.properties.parse::<Value>()?));
+                for of_ms in events.chunk_by(|event, next| event.time_ms == next.time_ms) {
+                    let first = numbers.len();
+                    for event in of_ms {
+                        numbers.push(event_number(&event.properties.parse::<Value>()?));
+                    }
+                    numbers[first..].sort_unstable();
                 }
                 return Ok(with_positions(numbers.into_iter()));
             }

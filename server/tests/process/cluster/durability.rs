@@ -341,8 +341,8 @@ fn a_forgotten_player_is_gone_from_every_node() {
         r#""events": 1 "hidden""#,
         r#""rollup by_type": null "kept: it names nobody""#,
         r#""rollup by_player": 2 "removed""#,
-        r#""rollup taken_out": null "to be taken out before the events go""#,
-        r#""rollup made_anew": null "to be made anew without the player before the events go""#,
+        r#""rollup taken_out": null "subtracted""#,
+        r#""rollup made_anew": null "recomputed without the player""#,
     ];
     assert_eq!(summary[..6], expected, "{receipt}");
     for (node, addr) in addrs.iter().enumerate() {

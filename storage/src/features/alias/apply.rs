@@ -165,6 +165,17 @@ impl ApplyBatch {
             }),
             Step::MoveOut(out) => self.move_out(player, out),
             Step::Correct(Correct { seqs, tie_keys, .. }) => {
+                // Snapshots wait for the replacements to move, which the pending mark tells them.
+                let identity = self.identity(player)?;
+                if !tie_keys.is_empty() && !identity.alias_of.is_empty() && !identity.is_leaving {
+                    let last_seq = self.state.last_seq;
+                    self.change_identity(player, |row| row.stored_seq = last_seq)?;
+                    self.set(
+                        Family::Producers,
+                        key::pending_alias(self.keyspace, player),
+                        last_seq.to_be_bytes().to_vec(),
+                    );
+                }
                 self.hide(seqs, vec![Token::of(player).0], tie_keys.len(), tie_keys)
             }
             Step::MoveIn(MoveIn { alias, seqs, ranks, kept_keys }) => {

@@ -200,13 +200,13 @@ impl ApplyBatch {
         Ok(has_removed)
     }
 
-    fn stored_origin(&self, position: usize, player: &str, qualifier: &str) -> Result<Option<Origin>> {
+    pub(super) fn stored_origin(&self, position: usize, player: &str, qualifier: &str) -> Result<Option<Origin>> {
         let row = self.get(Family::Producers, &self.index_keys(position).origin(player, qualifier))?;
         row.as_deref().map(Origin::decode).transpose()
     }
 
     /// Returns the entry that a row has after `transitions`, which take precedence over its stored cells.
-    fn computed_origin(
+    pub(super) fn computed_origin(
         &self,
         index: &Index,
         player: &str,

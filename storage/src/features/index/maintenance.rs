@@ -62,7 +62,7 @@ pub struct Planner {
 }
 
 /// Passes the rows of `range` to `visit` until it returns false. Returns the key of the first row that was not visited.
-fn scan(
+pub(super) fn scan(
     view: &View,
     family: Family,
     range: &Range<Vec<u8>>,
@@ -242,7 +242,7 @@ fn foreign_step(view: &View, keys: Keys, rows_max: usize) -> Result<RemoveStale>
 }
 
 /// Lists the next rows that have the cell of the index's first column.
-fn backfill_step(view: &View, index: &Index, from: &[u8], rows_max: usize) -> Result<Backfill> {
+pub(super) fn backfill_step(view: &View, index: &Index, from: &[u8], rows_max: usize) -> Result<Backfill> {
     let all = key::keyspace_range(view.keyspace());
     let range = [all.start.as_slice(), from].concat()..all.end;
     let mut rows = Vec::new();

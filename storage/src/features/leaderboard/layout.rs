@@ -97,6 +97,11 @@ impl Index {
         key
     }
 
+    /// The range of the rows of all entries.
+    pub(crate) fn entries(&self) -> Range<Vec<u8>> {
+        prefix_range([self.prefix.as_slice(), &[PLAYER]].concat())
+    }
+
     /// The range of the rows of all entries of a player.
     pub(crate) fn entries_of(&self, player: &str) -> Range<Vec<u8>> {
         prefix_range(self.entry_key(EntryId { player, qualifier: None }))

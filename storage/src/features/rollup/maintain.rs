@@ -10,4 +10,5 @@ pub mod pending_erasure;
 pub mod rebuild;
 mod recompute;
 pub(super) mod scope;
+pub mod undone;
 pub mod watermark;

@@ -298,21 +298,40 @@ impl<'a> Summary<'a> {
 
     /// Computes the write that brings the stored summary up to date. Returns `None` if none is due.
     pub fn prepare(&self, reserve: Reserve<'_>) -> Result<Option<Refresh>> {
-        let reader = self.view.reader();
-        let previous = reader.get(Family::Rollups, &self.key)?;
-        let header = self.current.encode();
-        if self.current.seq == 0 || previous.as_ref() == Some(&header) {
+        let previous = self.view.reader().get(Family::Rollups, &self.key)?;
+        if self.current.seq == 0 || previous == Some(self.current.encode()) {
             return Ok(None);
         }
+        match self.changes(Origin::Background, reserve)? {
+            Some(changes) => self.refresh(&changes.totals, true).map(Some),
+            None if self.awaits_backfill()? => Ok(None),
+            None => self.refresh(&self.compute(ALL_DAYS, reserve)?, false).map(Some),
+        }
+    }
 
+    /// Returns the write that replaces the stored summary, if that gives other totals than its source.
+    pub fn repair(&self, reserve: Reserve<'_>) -> Result<Option<Refresh>> {
+        // The totals of scores are only bounds, and cold segments are not worth downloading.
+        let reads_cold = !matches!(self.subject, Subject::Days)
+            && self.view.sources()?.iter().any(|source| self.view.cold_object(source).is_some());
+        if matches!(self.subject, Subject::Scores) || reads_cold {
+            return Ok(None);
+        }
+        let Some(changes) = self.changes(Origin::Background, reserve)? else { return Ok(None) };
+        let mut stored = self.stored(ALL_DAYS, reserve)?;
+        stored.add(&changes.totals, ALL_DAYS)?;
+        let computed = self.compute(ALL_DAYS, reserve)?;
+        if stored.days(ALL_DAYS).eq(computed.days(ALL_DAYS)) {
+            return Ok(None);
+        }
+        self.refresh(&computed, false).map(Some)
+    }
+
+    /// Returns the write that adds `totals` to the stored ones, or replaces those.
+    fn refresh(&self, totals: &Packed, is_incremental: bool) -> Result<Refresh> {
+        let reader = self.view.reader();
+        let previous = reader.get(Family::Rollups, &self.key)?;
         let mut batch = WriteBatch::default();
-        let changes = self.changes(Origin::Background, reserve)?;
-        let is_incremental = changes.is_some();
-        let totals = match changes {
-            Some(changes) => changes.totals.clone(),
-            None if self.awaits_backfill()? => return Ok(None),
-            None => self.compute(ALL_DAYS, reserve)?,
-        };
         if !is_incremental && previous.is_some() {
             batch.delete_range(Family::Rollups, key::prefix_range(self.key.clone()));
         }
@@ -324,9 +343,9 @@ impl<'a> Summary<'a> {
                 row => batch.put(Family::Rollups, day_key, row),
             }
         }
-        batch.put(Family::Rollups, self.key.clone(), header);
+        batch.put(Family::Rollups, self.key.clone(), self.current.encode());
         let keyspace = self.view.keyspace();
-        Ok(Some(Refresh { keyspace, rollup: self.definition.id, key: self.key.clone(), previous, batch }))
+        Ok(Refresh { keyspace, rollup: self.definition.id, key: self.key.clone(), previous, batch })
     }
 
     fn awaits_backfill(&self) -> Result<bool> {

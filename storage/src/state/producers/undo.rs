@@ -31,6 +31,8 @@ use crate::{
 
 /// The first command format in which a shard records the appends of an undoable source.
 pub(super) const SINCE_FORMAT: u32 = 12;
+/// The first command format in which an undo reaches the rollups and all replacements of the events.
+const COMPLETE_SINCE_FORMAT: u32 = 14;
 
 impl ApplyBatch {
     /// Records that `batch` has stored some of `events` under `seqs`, if its source is undoable. `has_withheld` tells
@@ -64,6 +66,7 @@ impl ApplyBatch {
             hlc: self.hlc.0,
             time_min_ms: events.iter().map(|event| event.event_time_ms).min().unwrap_or_default(),
             range_start: Some(self.range().start),
+            has_traced_replacements: self.format >= COMPLETE_SINCE_FORMAT,
         };
         self.put(Family::Producers, key::source_append(self.keyspace, id, self.hlc), append.encode_to_vec());
         Ok(())
@@ -74,6 +77,7 @@ impl ApplyBatch {
         let CloseSource { producer_id, registered_at, append_hlcs, .. } = close;
         let slot = self.producer(&producer_id)?;
         if let Some(producer) = self.producers.change(slot) {
+            producer.is_undone_in_rollups |= producer.epoch != u64::MAX && self.format >= COMPLETE_SINCE_FORMAT;
             producer.epoch = u64::MAX;
         } else {
             // The source has stored nothing in this shard, but its import may still be running.
@@ -147,13 +151,31 @@ impl View {
                     first_seq: appended.first_seq,
                     count: appended.count,
                     hlc: appended.hlc,
-                    time_min_ms: 0,
-                    range_start: None,
+                    ..SourceAppend::default()
                 });
             }
         }
         appends.sort_unstable_by_key(|append| append.first_seq);
         Ok(Some(appends))
+    }
+
+    /// Returns a lower bound of the event times of the imports that were undone before cluster version 5.
+    pub(crate) fn earliest_undone_ms(&self) -> Result<Option<i64>> {
+        let mut table = Table::default();
+        let mut earliest_ms: Option<i64> = None;
+        let range = key::RowKind::SourceAppend.all(self.keyspace());
+        let mut rows = self.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
+        while let Some((row_key, row)) = rows.next()? {
+            let id = key::take_text(&mut &row_key[range.start.len()..])
+                .ok_or_else(|| Error::row("source append", "bad key"))?;
+            let append = SourceAppend::decode(row).map_err(|error| Error::row("source append", error))?;
+            let slot = table.find(self.reader(), self.keyspace(), &id)?;
+            let is_suspect = |producer: &record::Producer| producer.epoch == u64::MAX && !producer.is_undone_in_rollups;
+            if append.count > 0 && table.get(slot).is_some_and(is_suspect) {
+                earliest_ms = Some(earliest_ms.map_or(append.time_min_ms, |other| other.min(append.time_min_ms)));
+            }
+        }
+        Ok(earliest_ms)
     }
 
     /// Counts the events of a source's `appends`, so that the sum over a game's shards has each event once.

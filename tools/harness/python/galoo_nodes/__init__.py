@@ -26,11 +26,13 @@ from pathlib import Path
 from typing import IO, Any, Literal, Self
 
 WAIT_SECONDS_MAX = 120
+VERIFY_SECONDS_MAX = 10
 LOG_SHOWN_BYTES_MAX = 4096
 EXIT_UNAVAILABLE = 4
 # The most addresses of `--join`. Further nodes join the initialized cluster.
 FOUNDERS_MAX = 9
 KILL_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
+STANDING_ROLLUPS = Path(__file__).parents[2] / "standing_rollups.sql"
 
 # The port range and block size of tools/harness/src/ports.rs.
 PORTS = range(12_000, 32_000)
@@ -149,13 +151,18 @@ class Node:
 class Cluster:
     """Nodes with reserved ports and a scratch directory. They start with `form`, which the main thread must call.
 
-    The end of a `with` block fails if a node has exited by itself, prints the logs after a failure, and calls `close`.
+    The end of a `with` block fails if a node has exited by itself or has wrong derived data, prints the logs after a
+    failure, and calls `close`.
     Changes of `flags` and of the file `config`, which all nodes share, apply to the next start.
     """
 
     start_seconds_max: float = WAIT_SECONDS_MAX
     # Whether each node gets a process group of its own.
     has_process_groups = False
+    # The reason why the end of a `with` block does not call `verify_derived`.
+    unverified_because: str | None = None
+    # The reason why `cli` does not give a new game the standing rollups.
+    bare_because: str | None = None
 
     def __init__(
         self,
@@ -197,6 +204,8 @@ class Cluster:
                 self.print_logs()
             if error is None:
                 self.check_running()
+            if error is None and not self.unverified_because:
+                self.verify_derived()
         finally:
             self.close()
 
@@ -298,6 +307,18 @@ class Cluster:
         for node in self._all_nodes:
             expect(not node.has_exited(), f"{node.directory.name} exited by itself")
 
+    def verify_derived(self) -> None:
+        """Fails if a live node has derived data that differs from its source.
+
+        A test may leave a node unable to compare anything, for example without a quorum. That is no failure.
+        """
+        for node in self.live_nodes():
+            command = [self.binary, "debug", "verify", "--json", "--addr", node.grpc, *self._certs_options]
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                done = subprocess.run(command, capture_output=True, text=True, timeout=VERIFY_SECONDS_MAX, check=False)
+                differences = json.loads(done.stdout or "{}").get("differences")
+                expect(not differences, f"the derived data of {node.directory.name} is wrong: {differences}")
+
     def print_logs(self) -> None:
         """Prints the end of each node's log to standard error."""
         for log in sorted(self.scratch.glob("node*/log")):
@@ -317,12 +338,17 @@ class Cluster:
         return done.stderr
 
     def cli(self, *words: str, node: Node | None = None, stdin: str = "") -> Any:
-        """Runs a command with `--json`, and repeats it while the cluster is unavailable."""
+        """Runs a command with `--json`, and repeats it while the cluster is unavailable.
+
+        A new game gets the standing rollups.
+        """
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while True:
             done = self.attempt(*words, "--json", node=node, stdin=stdin)
             if done.returncode != EXIT_UNAVAILABLE or time.monotonic() > deadline:
                 expect(done.returncode == 0, f"galoo {' '.join(words)}: {done.stdout}{done.stderr}")
+                if words[:2] == ("game", "create") and not self.bare_because:
+                    self.cli("sql", "--game", words[2], node=node, stdin=STANDING_ROLLUPS.read_text())
                 return json.loads(done.stdout or "null")
             time.sleep(0.1)
 

@@ -102,9 +102,12 @@ impl Catalog {
 
         let rollup = self.with_entity_filter(game, rollup);
         let name = rollup.name.clone();
-        let uses_debits = self.local.cluster_version() >= ClusterVersion::V5
-            && Definition::parse(&rollup).is_ok_and(|definition| definition.is_corrected_by_debits());
-        let rollup = Rollup { converts_values: true, uses_debits, ..rollup };
+        // Replicas of the previous release would drop the fields that they do not know.
+        let version = Some(self.local.cluster_version()).filter(|version| *version >= ClusterVersion::V5);
+        let cluster_version = version.map_or(0, ClusterVersion::number);
+        let uses_debits =
+            version.is_some() && Definition::parse(&rollup).is_ok_and(|parsed| parsed.is_corrected_by_debits());
+        let rollup = Rollup { converts_values: true, uses_debits, cluster_version, ..rollup };
         let create = CreateRollup { game: game.to_owned(), rollup: Some(rollup) };
         let commands = |created: &Rollup| vec![Body::DefineRollup(created.clone())];
         self.commit_and_propagate(game, &name, meta_command::Body::CreateRollup(create), commands).await.map(drop)
@@ -117,7 +120,7 @@ impl Catalog {
         let Some(rollup) = meta.rollups(game_id).find(|version| version.id == id.0).cloned() else { return Ok(()) };
         let created = self.create_rollup(game, rebuild::next_version(&rollup)).await;
         if created.is_ok() {
-            info!(game, rollup = %rollup.name, "rollup rebuild started after a deletion, or an erasure in a split shard");
+            info!(game, rollup = %rollup.name, "rollup rebuild started");
         }
         if !matches!(created, Err(NodeError::InvalidState(_))) {
             return created;

@@ -137,6 +137,7 @@ pub(crate) fn sql_error(error: &NodeError) -> SqlError {
         | NodeError::ObjectExists(_)
         | NodeError::InvalidState(_)
         | NodeError::GameExists(_) => sqlstate::INVALID_PARAMETER_VALUE,
+        NodeError::EventsReplaced(_) => sqlstate::SERIALIZATION_FAILURE,
         NodeError::Internal(_) => sqlstate::INTERNAL_ERROR,
         NodeError::ResourceExhausted(CapacityError::Disk(_)) => sqlstate::DISK_FULL,
         NodeError::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => {

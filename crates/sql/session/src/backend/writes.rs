@@ -289,9 +289,6 @@ impl NodeSql {
         let Corrected { changed, failure } = self.node.writes().correct_events(game, id, changes).await;
         match failure {
             None => Ok(total - changed),
-            Some(error @ NodeError::EventsReplaced(_)) if changed == 0 => {
-                Err(SqlError::new(CONFLICT, error.to_string()).with_hint("nothing was changed; repeat the statement"))
-            }
             Some(error) if changed == 0 && !error.is_retryable() => Err(sql_error(&error)),
             Some(error) => {
                 let message = format!("{error}; {changed} of {total} events were changed, and others may be");

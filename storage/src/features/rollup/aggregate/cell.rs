@@ -158,7 +158,7 @@ impl Cell {
         parts.iter().zip(self.parts.iter().zip(&subset.parts)).any(|(part, (all, some))| {
             !part.subtracts()
                 && *some != Accumulator::new(part)
-                && (all == some || matches!(all, Accumulator::Players(_)))
+                && (all == some || matches!(all, Accumulator::Players(_) | Accumulator::Distinct(_)))
         })
     }
 

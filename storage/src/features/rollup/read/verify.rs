@@ -181,11 +181,16 @@ impl InTransit {
 /// # Errors
 /// Fails if the cells use more than [`CELL_BYTES_MAX`].
 pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
+    verify_within(views, slice, CELL_BYTES_MAX)
+}
+
+/// Like [`verify`], with another limit on the cells.
+pub(crate) fn verify_within(views: &[View], slice: &Slice, bytes_max: usize) -> Result<Verified> {
     let shards = ScopedView::all(views, &slice.definition)?;
     let from_ms = slice.buckets_ms.start.max(comparable_from(&shards, &slice.definition)?.0);
     let slice = Slice { buckets_ms: from_ms..slice.buckets_ms.end.max(from_ms), ..slice.clone() }.retained(&shards);
     let buckets_ms = slice.buckets_ms.clone();
-    let too_many = Error::TooManyCells { bytes_max: CELL_BYTES_MAX };
+    let too_many = Error::TooManyCells { bytes_max };
     // The cells of a forgotten or moved player are deleted immediately, but the sum cells still count the player's
     // events.
     let moved = |view: &View| view.erased() > Hlc(0) || view.state().split.is_some() || view.state().moves > 0;
@@ -199,10 +204,10 @@ pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
             let time_ms = buckets_ms.start..slice.definition.tiers[slice.tier].end(buckets_ms.end);
             let mut partial = Partial::default();
             let filter = EventFilter { time_ms, ..EventFilter::default() };
-            let fits = partial.fold(&slice.definition, &events, source, filter, CELL_BYTES_MAX)?;
+            let fits = partial.fold(&slice.definition, &events, source, filter, bytes_max)?;
             raw.merge(&partial.of_tier(&slice.definition, slice.tier), wanted);
             raw.bound(&slice.definition);
-            if !fits || raw.memory_bytes() > CELL_BYTES_MAX {
+            if !fits || raw.memory_bytes() > bytes_max {
                 return Err(too_many);
             }
         }
@@ -217,7 +222,7 @@ pub fn verify(views: &[View], slice: &Slice) -> Result<Verified> {
             stored_bytes += cell_bytes(cell_key, cell);
             stored.insert(cell_key.to_vec(), cell.clone());
         }
-        if stored_bytes > CELL_BYTES_MAX {
+        if stored_bytes > bytes_max {
             return Err(too_many);
         }
     }
