@@ -29,6 +29,7 @@ fn json(server: &Server, arguments: &[&str]) -> Value {
 /// the export.
 #[test]
 fn rollup_rows_of_a_player_are_exported_and_erased() {
+    support::bare_because("it lists the player's rows in all rollups");
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let created = support::galoo(&["game", "create", "g", "--shards", "2", "--addr", &server.grpc().to_string()]);
@@ -102,6 +103,7 @@ fn rollup_rows_of_a_player_are_exported_and_erased() {
 
 #[test]
 fn an_export_has_everything_that_an_erasure_removes() {
+    support::bare_because("it lists all data of the player");
     let dir = tempfile::tempdir().expect("directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let created = support::galoo(&["game", "create", "g", "--shards", "4", "--addr", &server.grpc().to_string()]);

@@ -329,6 +329,7 @@ fn users_have_passwords_and_clients_may_encrypt() {
 /// The system tables describe nodes, shards, segments, rollups and running queries.
 #[test]
 fn system_tables_report_the_cluster_state() {
+    support::bare_because("it lists the rollups");
     let dir = tempfile::tempdir().expect("directory");
     let server = server_with_game(dir.path());
     let query = |sql: &str| support::psql(server.pg().port(), "g", sql).expect(sql);

@@ -151,7 +151,7 @@ def faults(binary):
         with outage(cluster, cluster.nodes[3], compare="g"):
             session.check(("COMMIT", "COMMIT"))
             expect_equal([warning.split()[:3] for warning in session.warnings], [["20", "of", "100"]], "the warnings")
-other.check_totals(330, 4100)
+            other.check_totals(330, 4100)
         Purchases(cluster.nodes[3]).check_totals(330, 4100)
         wait_for_rebuild(cluster)
 

@@ -113,9 +113,9 @@ def conflicts(binary):
 def split_under_retention(binary):
     with game(binary, shards=1) as (cluster, session):
         # The buckets are so wide that the cutoff divides one, which no rebuild can then recompute.
-        select = "SELECT time_bucket('300 days', event_time, origin => '{}') AS day, count(*) AS n, sum(price) AS revenue"
         [(origin,)] = session.run("SELECT (now() - interval '200 days')::date::text")
-        select = select.format(origin)
+        bucket = f"time_bucket('300 days', event_time, TIMESTAMPTZ '{origin}')"
+        select = f"SELECT {bucket} AS day, count(*) AS n, sum(price) AS revenue"
         session.check(
             insert("'old'", 1, "now() - interval '20 days'"),
             insert("'p' || n % 20", 200, "now() - interval '1 day'"),
@@ -215,6 +215,7 @@ def healing(binary):
         # This rollup counts a forgotten player, whom a rebuild would drop.
         cluster.cli("cluster", "upgrade")
         wait_until(lambda: 'rollup "kept"' in cluster.attempt("status", "--check").stdout, "the report")
+        session.check(("SELECT sum(revenue) FROM kept", [(25,)]))
         session.check(("DROP ROLLUP kept", "DROP ROLLUP"))
         wait_until(lambda: cluster.attempt("status", "--check").returncode == 0, "the end of the report")
 

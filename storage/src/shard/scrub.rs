@@ -62,8 +62,20 @@ pub struct Scrub {
     tasks: Vec<Task>,
 }
 
-/// Returns whether a rollup may count forgotten players on purpose.
-pub fn keeps_forgotten(view: &View, rollup: &Rollup, definition: &Definition) -> bool {
+/// Returns whether a rebuild of a rollup version may drop forgotten players that it keeps. `views` must cover the game.
+pub fn rebuild_drops_forgotten(views: &[View], id: RollupId) -> Result<bool> {
+    for view in views {
+        if let Some(rollup) = view.rollup(id)?
+            && keeps_forgotten(view, &rollup, &Definition::of_row(&rollup)?)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether a rollup may count forgotten players of a shard on purpose.
+fn keeps_forgotten(view: &View, rollup: &Rollup, definition: &Definition) -> bool {
     definition.erasure == Erasure::Keep && !definition.groups_by_player() && view.erased().0 > rollup.defined_hlc
 }
 

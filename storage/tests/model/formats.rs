@@ -10,6 +10,7 @@ use galoo_proto::{
     SegmentId,
     command::RegisterProducer,
     record,
+    rollup::Erasure,
     value::{FamilyDefinition, ListAppend},
 };
 use galoo_storage::{
@@ -76,7 +77,9 @@ fn populated(dir: &Path, engine: Arc<dyn Engine>) -> World {
         let events = if number % 8 == 0 { vec![event((0, 34, 0))] } else { vec![] };
         world.apply(append(Some(number), events));
     }
-    rollups::pack(&world.view(), &world.engine, &live, 20, 3);
+    // Formats before 14 pack only these, and all formats must give the same rows.
+    let keeping = live.into_iter().filter(|(id, _)| rollups::definition(*id).erasure() == Erasure::Keep).collect();
+    rollups::pack(&world.view(), &world.engine, &keeping, 20, 3);
     world
 }
 
@@ -289,7 +292,10 @@ fn format_14_repeats_the_golden_files_of_format_13() {
         let read = |version: &str| {
             let bytes = fs::read(Path::new(GOLDEN).join(version).join(&name)).expect("reads");
             // The first field of a command and of a shard's state is its format.
-            String::from_utf8(bytes).map(|text| text.replace("080e", "080d"))
+            let text = String::from_utf8(bytes).map(|text| text.replace("080e", "080d"));
+            // Format 14 adds a flag at the end of a closed source, and one at the end of each of its appends.
+            let without_flags = |text: String| text.replace("7001\n", "\n").replace("3001\n", "\n");
+            text.map(|text| if name == "undo.txt" { without_flags(text) } else { text })
         };
         assert!(read("v13") == read("v14"), "{}", name.display());
     }

@@ -277,7 +277,7 @@ fn materialization_continues_during_an_erasure_backlog() {
         materialize_step(&world, &model, Priority::Erase);
         passes += 1;
     }
-    assert!(passes < 10, "{passes} for three players who were there, and fifty who were not");
+    assert_eq!(passes, 30, "a step for each of the thirty events, and none for the fifty players without events");
 
     // Repeated erasures must all succeed. Each replica removes the erasure record independently, so no outcome may
     // depend on its content.

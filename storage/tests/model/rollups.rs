@@ -468,7 +468,8 @@ pub fn check(views: &[View], live: &Live, events: &[Event], forgotten: &[Forgott
 
 /// Checks that the tables of a rollup with all its versions equal the aggregate over `events` from bucket `from_ms` on.
 pub fn check_versions(views: &[View], rollup: &RollupVersions, events: &[Event], from_ms: i64, caches: &Caches) {
-    let id = rollup.newest.id.0;
+    // A version that no shard has stored yet has an id that tells nothing about its kind.
+    let id = rollup.earlier.first().unwrap_or(&rollup.newest).id.0;
     for (tier, width) in rollup.newest.tiers.iter().enumerate() {
         let mut found = Rows::new();
         let stretches = rollup.stretches(views, tier, rollup.newest.aggregates.len(), &(from_ms..i64::MAX));

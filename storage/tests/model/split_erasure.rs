@@ -238,7 +238,7 @@ fn debits_keep_sums_exact_in_a_bucket_that_has_lost_events() {
         game.split(token(player(2)));
         game.apply_everywhere(|_| Body::DropEventsBefore(DropEventsBefore { time_ms: 16 }));
         game.maintain();
-        for (remainder, kind) in [(2, Some(1)), (3, None), (2, Some(2)), (4, Some(1))] {
+        for (remainder, kind) in [(2, Some(1)), (3, None), (2, Some(0)), (4, Some(1))] {
             oracle.correct(&mut game, remainder, kind);
             if remainder == 3 {
                 game.split(token(player(4)));

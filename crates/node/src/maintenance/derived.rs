@@ -14,7 +14,7 @@ use galoo_cluster::meta::MetaState;
 use galoo_proto::{ClusterVersion, GameId, RollupId, ShardId};
 use galoo_storage::{
     rollup::maintain::undone,
-    scrub::{Derived, Difference, Scrub},
+    scrub::{Derived, Difference, Scrub, rebuild_drops_forgotten},
     view::View,
 };
 use tokio::{sync::watch, time::sleep};
@@ -170,11 +170,12 @@ impl<'p> Pass<'p> {
         let Some((view, game)) = self.open(shard)? else { return Ok(()) };
         let id = GameId(view.state().game);
         for suspect in blocking(move || undone::suspects(&view)).await?? {
+            let keeps = !suspect.is_replaced && self.keeps_forgotten(&game, suspect.id).await?;
             // Below version 5, the new version would be a suspect again.
-            if suspect.can_be_rebuilt && self.node.local.cluster_version() >= ClusterVersion::V5 {
+            if !suspect.is_replaced && !keeps && self.node.local.cluster_version() >= ClusterVersion::V5 {
                 self.rebuild(&game, suspect.id).await;
             }
-            if suspect.is_beyond_repair {
+            if keeps || suspect.is_beyond_repair {
                 let description = format!(
                     "rollup {:?} of game {game:?} may still count an undone import, in buckets that cannot be rebuilt",
                     suspect.name
@@ -226,7 +227,7 @@ impl<'p> Pass<'p> {
             let took = began.elapsed();
 
             match stepped {
-                Ok(Some(difference)) => self.repair(game, id, difference).await,
+                Ok(Some(difference)) => self.repair(game, id, difference).await?,
                 // One bucket may be too large to compare, which no retry changes.
                 Ok(None) | Err(galoo_storage::Error::TooManyCells { .. }) => {}
                 Err(failure) => {
@@ -241,17 +242,26 @@ impl<'p> Pass<'p> {
         Ok(())
     }
 
-    async fn repair(&mut self, game: &str, id: GameId, Difference { derived, description }: Difference) {
+    async fn repair(&mut self, game: &str, id: GameId, difference: Difference) -> Result<(), NodeError> {
+        let Difference { derived, description } = difference;
         if self.mode == ScrubMode::Repair {
             metrics::counter!("galoo_derived_differences_total").increment(1);
             error!(game, description, "derived data differs from its source");
             if let Derived::Rollup(rollup) = derived
+                && !self.keeps_forgotten(game, rollup).await?
                 && self.rebuild(game, rollup).await
             {
-                return;
+                return Ok(());
             }
         }
         self.report(id, derived, format!("in game {game:?}, {description}"));
+        Ok(())
+    }
+
+    /// Returns whether a rollup keeps forgotten players in any shard, because a rebuild covers all of them.
+    async fn keeps_forgotten(&self, game: &str, rollup: RollupId) -> Result<bool, NodeError> {
+        let views = self.node.reads.game_views(game).await?;
+        Ok(blocking(move || rebuild_drops_forgotten(&views, rollup)).await??)
     }
 
     /// Returns whether the rebuild has started.

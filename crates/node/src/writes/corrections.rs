@@ -3,6 +3,8 @@
 //! [`galoo_storage::deletion::plan`] builds the steps, each of which is atomic. The shards take the events that have
 //! not moved concurrently. Moved events follow in one transaction after another, because a transaction reaches many
 //! shards, and each of its deletions would make the plans of the others outdated.
+//!
+//! Cluster version 4 has no such transaction. There, a moved event takes two commands, and is hidden between them.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -16,13 +18,13 @@ use std::{
 use futures::{StreamExt, stream};
 use galoo_proto::{
     ClusterVersion, GameId, ShardId, Token,
-    command::{command::Body, outcome, rejection::Reason},
+    command::{DeleteEvents, command::Body, outcome, rejection::Reason},
     limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     pipes::PipeKind,
     validate::event_bytes,
 };
 use galoo_storage::{
-    alias::plan::CORRECTED_ALIASES_MAX,
+    alias::plan::{AliasWrite, CORRECTED_ALIASES_MAX},
     deletion::plan::{self, EventChange, Fate, view_of},
     rollup::{definition::versions::RollupVersions, maintain::rebuild},
     view::View,
@@ -60,7 +62,17 @@ struct Correction<'c> {
     writes: &'c Arc<Writes>,
     game: &'c str,
     id: GameId,
+    chosen: Chosen,
     changed: AtomicUsize,
+}
+
+/// How the events of a correction were chosen.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Chosen {
+    /// By a query, which does not find a moved event once its copy is deleted.
+    ByQuery,
+    /// By their originals, so a repeat completes an interrupted correction.
+    AsSent,
 }
 
 /// Changes that take one step, unless their shard splits or their aliases share a player.
@@ -68,6 +80,8 @@ struct Batch {
     changes: Vec<EventChange>,
     /// Whether an attempt with an unknown outcome may have applied changes that are still in the batch.
     is_in_doubt: bool,
+    /// Whether the first of the two commands of cluster version 4 has been applied.
+    are_copies_deleted: bool,
 }
 
 impl Batch {
@@ -85,7 +99,7 @@ impl Batch {
             bytes += change.replacement.as_deref().map_or(0, event_bytes);
             batch.extend(changes.pop());
         }
-        Self { changes: batch, is_in_doubt: false }
+        Self { changes: batch, is_in_doubt: false, are_copies_deleted: false }
     }
 
     fn tokens(&self) -> Vec<Token> {
@@ -142,7 +156,7 @@ fn changing(shard: ShardId) -> NodeError {
 
 impl Correction<'_> {
     async fn apply(&self, changes: Vec<EventChange>) -> Result<(), NodeError> {
-        let changes = self.writes.check_correction(self.game, changes).await?;
+        let changes = self.check(changes).await?;
         let routed = self.writes.dispatcher.game(self.game).await?;
         let mut by_shard: Vec<Vec<EventChange>> = routed.shards.iter().map(|_| Vec::new()).collect();
         for change in changes {
@@ -157,10 +171,49 @@ impl Correction<'_> {
 
         moved.sort_unstable_by_key(|change| std::cmp::Reverse(change.position()));
         while !moved.is_empty() {
-            self.writes.require_corrections_of_moves()?;
-            self.apply_batch(Batch::take(&mut moved, CORRECTED_ALIASES_MAX), None).await?;
+            self.check_moved()?;
+            let aliases_max = if self.has_transactions() { CORRECTED_ALIASES_MAX } else { 1 };
+            self.apply_batch(Batch::take(&mut moved, aliases_max), None).await?;
         }
         Ok(())
+    }
+
+    /// Makes `changes` name the originals of moved events, and fails for what would stop their correction halfway.
+    async fn check(&self, mut changes: Vec<EventChange>) -> Result<Vec<EventChange>, NodeError> {
+        let views = self.writes.reads.resolved_game_views(self.game).await?;
+        let check = move || -> galoo_storage::Result<_> {
+            plan::name_originals(&views, &mut changes)?;
+            let mut has_moved = false;
+            let mut replaced = 0;
+            for view in &views {
+                let own = owned_by(view, &changes);
+                has_moved |= view.are_moved(&own)?.contains(&true);
+                if view.state().has_tie_keys {
+                    replaced += view.fates(&own)?.iter().filter(|fate| matches!(fate, Fate::Replaced(_))).count();
+                }
+            }
+            Ok((changes, has_moved, replaced))
+        };
+        let (changes, has_moved, replaced) = blocking(check).await??;
+        if has_moved {
+            self.check_moved()?;
+        }
+        if replaced > 0 { Err(NodeError::EventsReplaced(replaced)) } else { Ok(changes) }
+    }
+
+    /// Returns whether every node can change both forms of a moved event atomically.
+    fn has_transactions(&self) -> bool {
+        self.writes.local.cluster_version() >= ClusterVersion::V5
+    }
+
+    /// Fails if an interruption could leave moved events hidden for good.
+    fn check_moved(&self) -> Result<(), NodeError> {
+        match self.chosen {
+            Chosen::AsSent => Ok(()),
+            Chosen::ByQuery => {
+                self.writes.local.require_version(ClusterVersion::V5, "changing events that an alias has moved")
+            }
+        }
     }
 
     /// Applies the changes of one shard, oldest event first, so that a player's replacements keep their order. Returns
@@ -239,25 +292,35 @@ impl Correction<'_> {
             let moved: Vec<_> = moved.into_iter().map(|(change, _)| change.clone()).collect();
             Ok((view.deletion_of(&unmoved)?, unmoved.len(), moved))
         };
-        let (mut command, count, left) = blocking(plan).await??;
+        let (command, count, left) = blocking(plan).await??;
 
         if count > 0 {
-            command.properties = all_kinds(check_events(&command.replacements)?.iter().flatten())?;
-            let outcome = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await?;
-            match &outcome.result {
-                Some(outcome::Result::Done(_)) => {}
-                Some(outcome::Result::Rejected(rejection))
-                    if matches!(rejection.reason(), Reason::Reroute | Reason::PreconditionFailed) =>
-                {
-                    return Err(changing(shard));
-                }
-                _ => return Err(unexpected(shard, &outcome)),
-            }
+            self.propose(shard, command).await?;
         }
         self.changed.fetch_add(count, Ordering::Relaxed);
         batch.changes.retain(|change| !range.contains(change.position().0));
         moved.extend(left);
         Ok(())
+    }
+
+    async fn propose(&self, shard: ShardId, mut command: DeleteEvents) -> Result<(), NodeError> {
+        command.properties = all_kinds(check_events(&command.replacements)?.iter().flatten())?;
+        let outcome = self.writes.dispatcher.propose(shard, Body::DeleteEvents(command)).await?;
+        match &outcome.result {
+            Some(outcome::Result::Done(_)) => Ok(()),
+            Some(outcome::Result::Rejected(rejection))
+                if matches!(rejection.reason(), Reason::Reroute | Reason::PreconditionFailed) =>
+            {
+                Err(changing(shard))
+            }
+            _ => Err(unexpected(shard, &outcome)),
+        }
+    }
+
+    /// Applies one write of a transaction as a command.
+    async fn propose_write(&self, write: AliasWrite) -> Result<(), NodeError> {
+        let (shard, range) = self.writes.dispatcher.game(self.game).await?.shards.find(Token::of(&write.0.player_id));
+        self.propose(shard, plan::command_of(write, range)).await
     }
 
     /// Applies the changes of the batch's moved events, as far as their aliases have distinct players.
@@ -283,13 +346,22 @@ impl Correction<'_> {
         let is_chosen = |change: &EventChange| chosen.binary_search(&change.position().0).is_ok();
         let changes: Vec<_> = batch.changes.iter().filter(|change| is_chosen(change)).cloned().collect();
         let count = changes.len();
-        let writes =
+        let mut writes =
             blocking(move || plan::transaction(&views, &targets, &changes.iter().collect::<Vec<_>>())).await??;
 
         let replaced = writes.iter().filter(|(write, _)| !write.events.is_empty());
         let mut backlog: Vec<_> = replaced.map(|(write, _)| Backlog::new(write.player_id.clone())).collect();
         if !writes.is_empty() {
-            self.writes.transact_aliases(self.game, writes).await?.map_err(|_| changing(shard))?;
+            if self.has_transactions() {
+                self.writes.transact_aliases(self.game, writes).await?.map_err(|_| changing(shard))?;
+            } else if writes.len() > 1 && !batch.are_copies_deleted {
+                // The copies may be in the shard of the originals, whose command then needs a new plan.
+                self.propose_write(writes.swap_remove(1)).await?;
+                batch.are_copies_deleted = true;
+                return Ok(());
+            } else {
+                self.propose_write(writes.swap_remove(0)).await?;
+            }
             self.changed.fetch_add(count, Ordering::Relaxed);
         }
         batch.changes.retain(|change| !is_chosen(change));
@@ -349,43 +421,21 @@ impl Writes {
     /// Applies changes to distinct events of the game with the `id` from [`Self::begin_correction`], and starts the
     /// rebuilds that its rollups need. The changes must all be deletions, or all be replacements.
     pub async fn correct_events(self: &Arc<Self>, game: &str, id: GameId, changes: Vec<EventChange>) -> Corrected {
-        let correction = Correction { writes: self, game, id, changed: AtomicUsize::new(0) };
+        self.correct(game, id, changes, Chosen::ByQuery).await
+    }
+
+    pub(crate) async fn correct(
+        self: &Arc<Self>,
+        game: &str,
+        id: GameId,
+        changes: Vec<EventChange>,
+        chosen: Chosen,
+    ) -> Corrected {
+        let correction = Correction { writes: self, game, id, chosen, changed: AtomicUsize::new(0) };
         let failure = Box::pin(correction.apply(changes)).await.err();
         if let Ok(Err(failure)) = timeout(REBUILD_WAIT_MAX, self.rebuild_missed_rollups(game, None)).await {
             warn!(game, %failure, "rollup rebuild after a deletion failed; retrying");
         }
         Corrected { changed: correction.changed.into_inner(), failure }
-    }
-
-    /// Makes `changes` name the originals of moved events, and fails for what would stop their correction halfway.
-    pub(super) async fn check_correction(
-        &self,
-        game: &str,
-        mut changes: Vec<EventChange>,
-    ) -> Result<Vec<EventChange>, NodeError> {
-        let views = self.reads.resolved_game_views(game).await?;
-        let check = move || -> galoo_storage::Result<_> {
-            plan::name_originals(&views, &mut changes)?;
-            let mut has_moved = false;
-            let mut replaced = 0;
-            for view in &views {
-                let own = owned_by(view, &changes);
-                has_moved |= view.are_moved(&own)?.contains(&true);
-                if view.state().has_tie_keys {
-                    replaced += view.fates(&own)?.iter().filter(|fate| matches!(fate, Fate::Replaced(_))).count();
-                }
-            }
-            Ok((changes, has_moved, replaced))
-        };
-        let (changes, has_moved, replaced) = blocking(check).await??;
-        if has_moved {
-            self.require_corrections_of_moves()?;
-        }
-        if replaced > 0 { Err(NodeError::EventsReplaced(replaced)) } else { Ok(changes) }
-    }
-
-    /// Fails unless every node can change both forms of a moved event atomically.
-    pub(crate) fn require_corrections_of_moves(&self) -> Result<(), NodeError> {
-        self.local.require_version(ClusterVersion::V5, "changing events that an alias has moved")
     }
 }

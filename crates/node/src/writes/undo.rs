@@ -17,7 +17,7 @@ use galoo_proto::{
 };
 use galoo_storage::{deletion::plan::view_of, view::View};
 
-use super::reroute::is_rerouted;
+use super::{corrections::Chosen, reroute::is_rerouted};
 use crate::{EventChange, NodeError, Writes, blocking, error::unexpected};
 
 /// Maximum number of sources in a request.
@@ -122,15 +122,13 @@ impl Writes {
             return self.undo_response(game, &import).await;
         }
 
-        // A refusal must come before the sources are closed.
-        self.check_correction(game, import.deletions.clone()).await?;
         let mut attempts = 0;
         let mut response = loop {
             let response = self.undo_response(game, &import).await?;
             let closings: Vec<_> = import.parts.iter().map(|part| self.close_source(part)).collect();
             let is_closed = !try_join_all(closings).await?.contains(&false);
             let has_all = import.deletions.len() < CORRECTED_EVENTS_MAX;
-            let failure = self.correct_events(game, id, std::mem::take(&mut import.deletions)).await.failure;
+            let failure = self.correct(game, id, std::mem::take(&mut import.deletions), Chosen::AsSent).await.failure;
             failure.filter(|failure| !matches!(failure, NodeError::EventsReplaced(_))).map_or(Ok(()), Err)?;
 
             let after = self.read_import(&request).await?;

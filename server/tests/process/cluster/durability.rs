@@ -302,6 +302,7 @@ fn segments_of_an_idle_shard_are_merged() {
 /// unaffected.
 #[test]
 fn a_forgotten_player_is_gone_from_every_node() {
+    support::bare_because("it lists the rollups of the receipt");
     let mut nodes = Nodes::formed(3);
     let addrs = nodes.addrs();
     let events = nodes.dir.path().join("events.ndjson");

@@ -13,7 +13,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use galoo_proto::{
     Seq, Token, TokenRange,
-    command::{DeleteEvents, alias_change::Correct},
+    command::{
+        DeleteEvents,
+        alias_change::{Correct, Step},
+    },
     record::SourceAppend,
     value::Event,
 };
@@ -129,6 +132,16 @@ pub fn transaction(views: &[View], targets: &[View], changes: &[&EventChange]) -
         }
     }
     Ok(writes)
+}
+
+/// Returns the command that has the effect of one write of a [`transaction`], in the shard with `range`.
+pub fn command_of((write, change): AliasWrite, range: TokenRange) -> DeleteEvents {
+    let Some(Step::Correct(Correct { seqs, hidden_hlc, tie_keys })) = change.step else {
+        unreachable!("the transaction of a correction has no other step")
+    };
+    let tokens = vec![Token::of(&write.player_id).0];
+    let replacements = write.events;
+    DeleteEvents { range: Some(range.into()), seqs, replacements, hidden_hlc, tokens, tie_keys, ..Default::default() }
 }
 
 impl View {

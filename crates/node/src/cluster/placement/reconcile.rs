@@ -116,7 +116,13 @@ impl Placement {
             // The shard has joined another group, whose primary shard opens it. This node's meta state lags.
             return Ok(());
         }
-        self.local.driver().open(group, record, Machine::Shard(Box::new(machine))).await?;
+        match self.local.driver().open(group, record, Machine::Shard(Box::new(machine))).await {
+            // It has joined since that check. Groups open concurrently, and the other one replays the merge.
+            Err(failure) if matches!(failure.downcast_ref(), Some(galoo_consensus::Error::Destroyed(_))) => {
+                return Ok(());
+            }
+            opened => opened?,
+        }
         // Wait until the apply thread has opened the group's co-located shards.
         self.local.driver().with_machine(group, |_| ()).await;
         Ok(())

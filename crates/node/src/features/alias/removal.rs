@@ -21,6 +21,7 @@ use crate::{
     EventChange, NodeError, Writes, blocking,
     node::{DEADLINE, RETRY_DELAY},
     reads::locks::still_locked,
+    writes::corrections::Chosen,
 };
 
 /// Maximum aliases that the undo of an import removes concurrently.
@@ -71,7 +72,7 @@ impl Writes {
                 let changes = blocking(move || next_returns(&view, &name, BATCH_EVENTS_MAX)).await??;
                 if !changes.is_empty() {
                     // An event that a concurrent update has replaced has returned too.
-                    let corrected = self.correct_events(game, id, changes).await;
+                    let corrected = self.correct(game, id, changes, Chosen::AsSent).await;
                     corrected
                         .failure
                         .filter(|failure| !matches!(failure, NodeError::EventsReplaced(_)))
@@ -82,11 +83,6 @@ impl Writes {
                 }
                 plan::detach(alias, &identity).into()
             } else {
-                // An alias must not be left half removed.
-                let name = alias.to_owned();
-                if !blocking(move || next_returns(&view, &name, 1)).await??.is_empty() {
-                    self.require_corrections_of_moves()?;
-                }
                 if identity.is_partly_moved {
                     self.move_events(game, &mut vec![Backlog::new(alias.to_owned())]).await?;
                 }

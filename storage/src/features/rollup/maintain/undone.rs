@@ -6,7 +6,7 @@
 
 use galoo_proto::{ClusterVersion, RollupId};
 
-use crate::{Result, rollup::Definition, scrub::keeps_forgotten, view::View};
+use crate::{Result, rollup::Definition, view::View};
 
 /// A rollup version that existed when an import may have been undone by release 0.4.0.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,8 +15,8 @@ pub struct Suspect {
     pub id: RollupId,
     /// The rollup's name.
     pub name: String,
-    /// Whether a rebuild would repair buckets, and lose nothing.
-    pub can_be_rebuilt: bool,
+    /// Whether a newer version has taken over the buckets that have all their events.
+    pub is_replaced: bool,
     /// Whether the import may be in buckets that no rebuild repairs.
     pub is_beyond_repair: bool,
 }
@@ -35,8 +35,6 @@ pub fn suspects(view: &View) -> Result<Vec<Suspect>> {
     let mut suspects = Vec::new();
     for rollup in old {
         let definition = Definition::of_row(rollup)?;
-        let is_replaced = rollup.is_replaced(rollups.iter());
-        let keeps = !is_replaced && keeps_forgotten(view, rollup, &definition);
         // A version goes on serving the buckets whose events had expired when it was replaced.
         let correctable_ms = || super::rebuild::correctable_from(std::slice::from_ref(view), &definition);
         let served_ms =
@@ -44,8 +42,8 @@ pub fn suspects(view: &View) -> Result<Vec<Suspect>> {
         suspects.push(Suspect {
             id: definition.id,
             name: rollup.name.clone(),
-            can_be_rebuilt: !is_replaced && !keeps,
-            is_beyond_repair: keeps || !served_ms.is_empty(),
+            is_replaced: rollup.is_replaced(rollups.iter()),
+            is_beyond_repair: !served_ms.is_empty(),
         });
     }
     Ok(suspects)

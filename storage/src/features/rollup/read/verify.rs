@@ -128,7 +128,11 @@ pub(in crate::features::rollup) fn equal_from(
     }
     // Earlier buckets may lack raw events, or may count forgotten players whose events are gone.
     let erasure_ms = ScopedView::pending_erasure_ms(shards, definition)?;
-    let mut raw_from_ms = complete_from(definition, erasure_ms.max(dropped_ms(shards)));
+    let mut raw_from_ms = match erasure_ms.max(dropped_ms(shards)) {
+        // Without a removal, the narrow tiers are exact also within a wide bucket that has lost events.
+        from_ms if from_ms > 0 && shards.iter().all(|shard| shard.view.last_hidden() == Hlc(0)) => from_ms,
+        from_ms => complete_from(definition, from_ms),
+    };
     for shard in shards {
         raw_from_ms = raw_from_ms.max(shard.follows_moves_from(definition)?);
     }
