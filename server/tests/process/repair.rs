@@ -76,6 +76,16 @@ fn run_derived(scenario: &str) {
 }
 
 #[test]
+fn distinct_counts_are_right_immediately_after_a_split() {
+    run_derived("reads_after_a_split");
+}
+
+#[test]
+fn an_undo_is_refused_while_a_rollup_counts_its_expired_events() {
+    run_derived("undo_after_expiry");
+}
+
+#[test]
 fn an_update_during_the_removal_of_an_alias_loses_no_event() {
     run_derived("update_during_removal");
 }

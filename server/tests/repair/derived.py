@@ -187,6 +187,44 @@ def erasure_and_crash(binary):
         Session(node).check(*checks)
 
 
+def reads_after_a_split(binary):
+    """The results are right at once, before the rebuild that a split needs after an erasure or an alias."""
+    served = "SELECT time_bucket('1 day', event_time), count(DISTINCT player_id) FROM events GROUP BY 1"
+    for change in (("forget", "--game", "g", "{}"), ("alias", "--game", "g", "{}", "p0")):
+        with game(binary, shards=2) as (cluster, session):
+            session.check(insert("'p' || n % 20", 10_000), rollup("actives", ", count(DISTINCT player_id) AS players"))
+            for player in ("p1", "p3", "p5"):
+                cluster.cli(*(word.format(player) for word in change))
+            wait_until(lambda: session.run("SELECT players FROM actives") == [(17,)], "the change")
+            for shard in cluster.shards("g"):
+                cluster.split(shard)
+                session.check(("SELECT players FROM actives", [(17,)]))
+                expect_equal([players for _, players in session.run(served)], [17], "the players")
+
+
+def undo_after_expiry(binary):
+    with game(binary, shards=1) as (cluster, session):
+        file = cluster.scratch / "purchases.ndjson"
+        times = [int((time.time() - days * 86_400) * 1000) for days in (20, 20, 1)]
+        lines = [{"player_id": "ann", "event": "purchase", "ts_ms": at_ms, "price": 1} for at_ms in times]
+        file.write_text("".join(json.dumps(line) + "\n" for line in lines))
+        cluster.cli("import", "--game", "g", str(file))
+        session.check(rollup("daily"))
+        materialize(cluster, session)
+        cluster.cli("game", "alter", "g", "--retention", "10d")
+        wait_until(lambda: session.run("SELECT count(price + 0) FROM events") == [(1,)], "retention")
+
+        undo = ("import", "--game", "g", "--undo", str(file))
+        cluster.refused(3, "counts events of the import that have expired", *undo)
+        cluster.cli("import", "--game", "g", str(file))
+        session.check((TOTALS.format("daily"), [(3, 3)]))
+        for name in ("daily", "standing_by_type", "standing_by_player"):
+            session.check((f"DROP ROLLUP {name}", "DROP ROLLUP"))
+        session.check(rollup("daily"))
+        cluster.cli(*undo)
+        session.check(("SELECT count(*) FROM events", [(0,)]), ("SELECT count(*) FROM daily", [(0,)]))
+
+
 def healing(binary):
     build = Path(__file__).parents[3] / "tools/release/build"
     old = subprocess.run([build, "fbc1263"], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
@@ -204,18 +242,20 @@ def healing(binary):
         cluster.cli("import", "--game", "g", "--undo", str(file))
         revenues = ["SELECT sum(revenue) FROM daily", "SELECT sum(revenue) FROM daily_revenue"]
         materialize(cluster, session)
-        session.check(*((query, [(24,)]) for query in revenues))
+        # That release keeps the events that it had materialized before the undo.
+        expect(all(session.run(query)[0][0] > 4 for query in revenues), "the undo has left no damage")
 
         cluster.stop(node)
         cluster.binary = node.binary = binary
         cluster.restart(node)
+        cluster.cli("cluster", "upgrade")
         session = Session(node)
         wait_until(lambda: all(session.run(query) == [(4,)] for query in revenues), "the rollups to heal")
 
-        # This rollup counts a forgotten player, whom a rebuild would drop.
-        cluster.cli("cluster", "upgrade")
+        # This rollup and a standing one count a forgotten player, whom a rebuild would drop.
+        session.check(("DROP ROLLUP standing_by_type", "DROP ROLLUP"))
         wait_until(lambda: 'rollup "kept"' in cluster.attempt("status", "--check").stdout, "the report")
-        session.check(("SELECT sum(revenue) FROM kept", [(25,)]))
+        session.check(("SELECT sum(revenue) FROM kept WHERE day > '2026-01-01'", [(5,)]))
         session.check(("DROP ROLLUP kept", "DROP ROLLUP"))
         wait_until(lambda: cluster.attempt("status", "--check").returncode == 0, "the end of the report")
 
@@ -228,5 +268,7 @@ if __name__ == "__main__":
         split_under_retention,
         filtered_players,
         erasure_and_crash,
+        reads_after_a_split,
+        undo_after_expiry,
         healing,
     )

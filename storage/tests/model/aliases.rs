@@ -254,7 +254,9 @@ impl Events {
             let has_erasures = views.iter().any(|view| is_newer(view.erased(), view));
             let keeps = rollup.newest.erasure == Erasure::Keep && !rollup.newest.groups_by_player();
             let awaits_rebuild = rebuild::misses_erasures(&views, id).expect("reads");
-            if rebuild::misses_deletions(&views, id).expect("reads") || (has_erasures && (keeps || awaits_rebuild)) {
+            let has_removals = views.iter().any(|view| view.last_hidden() > Hlc(0));
+            let misses_deletions = has_removals && rebuild::misses_deletions(&views, id).expect("reads");
+            if misses_deletions || (has_erasures && (keeps || awaits_rebuild)) {
                 continue;
             }
             for tier in 0..rollup.newest.tiers.len() {

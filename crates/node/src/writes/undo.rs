@@ -47,6 +47,8 @@ struct Part {
 struct Import {
     parts: Vec<Part>,
     events: u64,
+    /// A rollup that counts some of the events although they have expired.
+    outliving_rollup: Option<String>,
     /// Whether a shard may have replaced some of the events without a trace.
     may_be_updated: bool,
     /// The deletions of the first [`CORRECTED_EVENTS_MAX`] events that remain, or of their replacements.
@@ -64,6 +66,7 @@ impl Import {
                 let shard = view.shard();
                 let appends = view.source_appends(id, registered_at)?.ok_or_else(|| unknown(shard, registered_at))?;
                 import.events += view.count_appended(&appends)?;
+                import.outliving_rollup = import.outliving_rollup.or(view.rollup_with_expired(id, &appends)?);
                 let replaced_hlc = view.state().replaced_hlc;
                 import.may_be_updated |=
                     appends.iter().any(|append| !append.has_traced_replacements && append.hlc < replaced_hlc);
@@ -111,13 +114,20 @@ impl Writes {
     /// Deletes the events of an import, frees their event ids, removes its aliases and fences the import. Idempotent.
     ///
     /// # Errors
-    /// A shard does not know which events the import stored. After a transient error, some of the events may be
-    /// deleted.
+    /// A shard does not know which events the import stored, or a rollup counts some that have expired. After a
+    /// transient error, some of the events may be deleted.
     pub async fn undo_import(self: &Arc<Self>, request: UndoImportRequest) -> Result<UndoImportResponse, NodeError> {
         check(&request)?;
         let game = request.game.as_str();
         let id = self.begin_correction(game).await?;
         let mut import = self.read_import(&request).await?;
+        if let Some(rollup) = &import.outliving_rollup {
+            return Err(NodeError::InvalidState(format!(
+                "rollup {rollup:?} counts events of the import that have expired, so an undo cannot subtract them, \
+                 and a new import would count them twice. Drop the rollup or the game metrics first, or delete the \
+                 remaining events with DELETE FROM events"
+            )));
+        }
         if request.dry_run {
             return self.undo_response(game, &import).await;
         }

@@ -178,6 +178,23 @@ impl View {
         Ok(earliest_ms)
     }
 
+    /// Returns the name of a rollup that counts expired events of a source's `appends`, which no undo can subtract.
+    /// Returns `None` once the source is closed, so that an interrupted undo can complete.
+    pub fn rollup_with_expired(&self, id: &str, appends: &[SourceAppend]) -> Result<Option<String>> {
+        let mut table = Table::default();
+        let slot = table.find(self.reader(), self.keyspace(), id)?;
+        if table.get(slot).is_some_and(|producer| producer.epoch == u64::MAX) {
+            return Ok(None);
+        }
+        // An append that is derived from an outcome has no time.
+        let timed = appends.iter().filter(|append| append.count > 0 && append.range_start.is_some());
+        let counts_expired = |from_ms: i64| {
+            timed.clone().any(|append| (from_ms..self.state().events_from_ms).contains(&append.time_min_ms))
+        };
+        let rollups = self.rollups()?;
+        Ok(rollups.iter().find(|rollup| counts_expired(rollup.events_from_ms)).map(|rollup| rollup.name.clone()))
+    }
+
     /// Counts the events of a source's `appends`, so that the sum over a game's shards has each event once.
     pub fn count_appended(&self, appends: &[SourceAppend]) -> Result<u64> {
         let mut count = 0;

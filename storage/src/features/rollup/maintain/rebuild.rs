@@ -65,9 +65,10 @@ fn is_missed(view: &View, rollup: &Rollup) -> bool {
     is_affected && view.erased().0 > since
 }
 
-/// Returns whether a rollup version may count removed events, despite the corrections that a reader makes.
+/// Returns whether a rollup version may count removed events despite the corrections that a reader makes, or awaits
+/// the rebuild that resolves its aliases.
 pub fn misses_deletions(views: &[View], rollup: RollupId) -> Result<bool> {
-    for view in views.iter().filter(|view| view.last_hidden().0 > 0) {
+    for view in views.iter().filter(|view| view.last_hidden().0 > 0 || view.state().moves > 0) {
         if let Some(rollup) = view.rollup(rollup)?
             && (is_missed(view, &rollup) || corrections::pending_events(view, &[rollup])? > CORRECTED_EVENTS_MAX)
         {

@@ -353,6 +353,14 @@ impl<'a> AggregateQuery<'a> {
                 continue;
             }
 
+            // The scan of an edge is rewritten again. That would never end if the edge had all the query's events.
+            let has_all = |edge_ms: Range<i64>| -> Result<bool> {
+                Ok(!edge_ms.is_empty() && without_bounds(views, edge_ms).map_err(external)? == self.time_ms)
+            };
+            if has_all(self.time_ms.start..buckets_ms.start)? || has_all(buckets_ms.end..self.time_ms.end)? {
+                continue;
+            }
+
             // With the same grouping, each rollup row is a result row. Otherwise rows are merged, which needs mergeable
             // parts.
             let is_bucket = |wanted: &GroupKey| match wanted {
