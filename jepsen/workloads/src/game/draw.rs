@@ -112,7 +112,7 @@ impl Generator {
         let mut subject = self.subject(model);
         let (kind, first) = self.step(model, &subject, &[]);
         let mut steps = vec![first];
-        if self.rng.percent(50) {
+        if self.rng.percent(70) {
             if self.rng.percent(20) {
                 subject = self.subject(model);
             }
@@ -141,7 +141,13 @@ impl Generator {
     }
 
     fn subject(&mut self, model: &Model) -> Subject {
-        let device = self.rng.pick(&model.devices()).clone();
+        // Most steps have little effect on a device without events.
+        let mut devices = model.devices();
+        let has_events = |device: &String| model.data.events.values().any(|event| event.sender == *device);
+        if devices.iter().any(has_events) && self.rng.percent(70) {
+            devices.retain(has_events);
+        }
+        let device = self.rng.pick(&devices).clone();
         let any_player = self.rng.pick(&model.players()).clone();
         let player = model.aliases.get(&device).cloned().unwrap_or(any_player);
         Subject { device, player }
@@ -256,10 +262,11 @@ impl Generator {
     }
 
     fn scope(&mut self, model: &Model, id: &str) -> Option<Scope> {
-        match self.rng.weighted(&[3, 4, 2, 1]) {
+        match self.rng.weighted(&[2, 4, 2, 2]) {
             0 => {
-                let index = self.index(model.data.events.len())?;
-                model.data.events.keys().nth(index).copied().map(Scope::Event)
+                let sent = model.data.events.iter().filter(|(_, event)| event.sender == id);
+                let numbers: Vec<u64> = sent.map(|(number, _)| *number).collect();
+                self.index(numbers.len()).map(|index| Scope::Event(numbers[index]))
             }
             // Never an alias, under which a new event is visible for a moment before it moves.
             1 => Some(Scope::Player(model.resolve(id))),
@@ -284,7 +291,7 @@ impl Generator {
 
     /// Returns a time on the scale of a small step or of a large one.
     fn pause(&mut self) -> Duration {
-        let limit_ms = *self.rng.pick(&[5, 40, 200]);
+        let limit_ms = *self.rng.pick(&[5, 40, 40, 200]);
         Duration::from_millis(self.rng.next_below(limit_ms))
     }
 
