@@ -64,7 +64,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The number of wrong responses in a row that make an anomaly. They span at least 30 seconds, and more under load.
 const MISMATCHES_MAX: u32 = 150;
 /// The same after the first anomaly. The run has failed by then, and its remaining time is better spent on steps.
-const LATER_MISMATCHES_MAX: u32 = 15;
+const LATER_MISMATCHES_MAX: u32 = 8;
 
 #[derive(Default)]
 struct Game {

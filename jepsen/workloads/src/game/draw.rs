@@ -286,7 +286,7 @@ impl Generator {
     }
 
     fn block(&mut self) -> Option<Duration> {
-        if self.rng.percent(40) { Some(self.pause()) } else { None }
+        if self.rng.percent(60) { Some(self.pause()) } else { None }
     }
 
     /// Returns a time on the scale of a small step or of a large one.

@@ -11,7 +11,10 @@ use galoo_proto::{
     value::Event,
 };
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Barrier,
+    time::{Instant, sleep},
+};
 
 use super::{
     FAILING_MAX, RETRY_PAUSE,
@@ -35,17 +38,41 @@ pub(super) async fn complete_all(
     steps: &[Step],
 ) -> Result<Option<u64>, Failure> {
     let [first_session, second_session, ..] = sessions;
-    let first = complete(first_session, game, &steps[0]);
+    let barrier = Barrier::new(steps.len());
+    let first = complete(first_session, game, &steps[0], Start(Some(&barrier)));
     let Some(second) = steps.get(1) else { return first.await };
-    try_join(first, complete(second_session, game, second)).await.map(|_| None)
+    try_join(first, complete(second_session, game, second, Start(Some(&barrier)))).await.map(|_| None)
 }
 
-async fn complete(session: &mut Session, game: &str, step: &Step) -> Result<Option<u64>, Failure> {
+/// The instant from which concurrent steps count their pauses: when each transaction block has run its statement.
+/// Otherwise the duration of a query would keep most commits from overlapping with the other step.
+struct Start<'b>(Option<&'b Barrier>);
+
+impl Start<'_> {
+    /// Waits for the other step, the first time that it is called.
+    async fn reach(&mut self) {
+        if let Some(barrier) = self.0.take() {
+            barrier.wait().await;
+        }
+    }
+}
+
+async fn complete(
+    session: &mut Session,
+    game: &str,
+    step: &Step,
+    mut start: Start<'_>,
+) -> Result<Option<u64>, Failure> {
+    if !matches!(step.action, Action::Delete { block: Some(_), .. } | Action::Update { block: Some(_), .. }) {
+        start.reach().await;
+    }
     sleep(step.delay).await;
     let started = Instant::now();
     loop {
         // The future of an attempt is large, because it has those of all calls.
-        let failure = match Box::pin(attempt(session, game, step)).await {
+        let attempted = Box::pin(attempt(session, game, step, &mut start)).await;
+        start.reach().await;
+        let failure = match attempted {
             Ok(commit_ms) => return Ok(commit_ms),
             Err(failure) => failure,
         };
@@ -76,7 +103,12 @@ fn is_fenced(action: &Action) -> bool {
 }
 
 /// Returns the commit time of a transaction.
-async fn attempt(session: &mut Session, game: &str, step: &Step) -> Result<Option<u64>, Failure> {
+async fn attempt(
+    session: &mut Session,
+    game: &str,
+    step: &Step,
+    start: &mut Start<'_>,
+) -> Result<Option<u64>, Failure> {
     let client = session.client().await?;
     let key = format!("step_{}", step.number);
     match &step.action {
@@ -96,7 +128,7 @@ async fn attempt(session: &mut Session, game: &str, step: &Step) -> Result<Optio
         }
         Action::Delete { scope, block } => {
             let statement = format!("DELETE FROM events WHERE {}", condition(scope));
-            correct(session, &statement, *block).await?;
+            correct(session, &statement, *block, start).await?;
         }
         Action::Update { scope, assignment, block } => {
             let assignment = match assignment {
@@ -105,7 +137,7 @@ async fn attempt(session: &mut Session, game: &str, step: &Step) -> Result<Optio
             };
             let statement =
                 format!("UPDATE events SET {assignment}, revision = {} WHERE {}", step.number, condition(scope));
-            correct(session, &statement, *block).await?;
+            correct(session, &statement, *block, start).await?;
         }
         Action::Alias { device, player } => {
             let aliases = vec![AliasPair { from_id: device.clone(), to_id: player.clone() }];
@@ -210,9 +242,15 @@ fn condition(scope: &Scope) -> String {
     }
 }
 
-async fn correct(session: &mut Session, statement: &str, block: Option<Duration>) -> Result<(), Failure> {
+async fn correct(
+    session: &mut Session,
+    statement: &str,
+    block: Option<Duration>,
+    start: &mut Start<'_>,
+) -> Result<(), Failure> {
     let Some(open_for) = block else { return session.query(statement).await.map(drop) };
     session.query(&format!("BEGIN; {statement}")).await?;
+    start.reach().await;
     sleep(open_for).await;
     session.query("COMMIT").await.map(drop)
 }
