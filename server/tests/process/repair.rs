@@ -117,7 +117,7 @@ fn rollups_omit_a_forgotten_player_at_once_and_after_a_crash() {
 
 #[test]
 #[ignore = "full tier: builds and runs the previous release"]
-fn rollups_that_the_previous_release_has_damaged_heal_or_are_reported() {
+fn rollups_that_the_previous_release_has_corrupted_heal_or_are_reported() {
     run_derived("healing");
 }
 

@@ -34,13 +34,13 @@ fn of_copy(seq: u64) -> i64 {
     seq.cast_signed() - (1 << 62)
 }
 
-/// Returns the keys to store for the copies from `first_seq` on, given the `ranks` and `kept_keys` of their move.
-pub(crate) fn of_copies(first_seq: u64, ranks: &[u32], kept_keys: &[i64]) -> Vec<i64> {
-    let key = |index: usize| match kept_keys.get(index) {
-        Some(kept) if *kept != 0 => *kept,
+/// Returns the keys to store for the copies from `first_seq` on, given the `ranks` and `retained_keys` of their move.
+pub(crate) fn of_copies(first_seq: u64, ranks: &[u32], retained_keys: &[i64]) -> Vec<i64> {
+    let key = |index: usize| match retained_keys.get(index) {
+        Some(retained) if *retained != 0 => *retained,
         _ => of_copy(first_seq + ranks.get(index).map_or(index as u64, |rank| u64::from(*rank))),
     };
-    (0..ranks.len().max(kept_keys.len())).map(key).collect()
+    (0..ranks.len().max(retained_keys.len())).map(key).collect()
 }
 
 /// The tie keys of a range of events.

@@ -17,7 +17,7 @@ use galoo_storage::{
     },
     deletion::{
         encode_seqs,
-        plan::{self as correction, EventChange, Fate},
+        plan::{self as correction, EventChange, EventStatus},
     },
     key::RowKind,
     rollup::{
@@ -354,14 +354,15 @@ fn two_corrections_of_a_moved_event_exclude_each_other() {
     assert_eq!(transact(&mut game, &writes, |_| ()), Ok(()));
     assert_eq!(transact(&mut game, &writes, |_| ()), Err(Reason::PreconditionFailed));
 
-    let fates = game.view_of(token(alias)).fates(&[&EventChange::new(&id(alias), original, None)]).expect("reads");
-    assert!(matches!(fates[..], [Fate::Replaced(_)]), "{fates:?}");
+    let statuses =
+        game.view_of(token(alias)).statuses(&[&EventChange::new(&id(alias), original, None)]).expect("reads");
+    assert!(matches!(statuses[..], [EventStatus::Replaced(_)]), "{statuses:?}");
     move_all(&mut game);
     assert_eq!(game.view_of(token(player)).count_events(&id(player)).expect("reads"), before);
 }
 
 #[test]
-fn the_copy_of_a_replacement_keeps_its_place() {
+fn the_copy_of_a_replacement_keeps_its_position() {
     let (mut game, mut events) = (Game::new(), Events::default());
     events.append(&mut game, (0..3).map(|kind| event((0, 7, kind))).collect());
     events.alias(&mut game, 0, 1);

@@ -101,7 +101,26 @@ fn undoable_sources_match_their_golden_bytes() {
     let mut world = empty(dir.path());
     assert_eq!(send(&mut world, Some(batch("source:a", 0, true)), &["a", "b"]), Ok(2));
     close(&mut world, "source:a");
+    formats::expect_lines("undo.txt", &golden_lines(&world));
+}
 
+/// The scrubber and a later undo rely on the rows to show that an older release stored or undid the import.
+#[test]
+fn undos_of_released_formats_replay_as_they_were_applied() {
+    for format in [12, 13] {
+        let golden = std::fs::read_to_string(format!("{}/v{format}/undo.txt", formats::GOLDEN)).expect("reads");
+        let dir = tempfile::tempdir().expect("directory");
+        let mut world = empty(dir.path());
+        for line in golden.lines().take_while(|line| !line.contains(' ')) {
+            let command = Command::decode(&hex::decode(line).expect("hex")[..]).expect("decodes");
+            world.apply_in_format(command.version, command.body.expect("has a body"));
+        }
+        assert_eq!(golden_lines(&world), golden.lines().collect::<Vec<_>>(), "format {format}");
+    }
+}
+
+/// Returns the commands and the producers' rows, as the golden files have them.
+fn golden_lines(world: &World) -> Vec<String> {
     let mut lines: Vec<_> = world.log.iter().map(hex::encode).collect();
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");
     let range = key::keyspace_range(KEYSPACE);
@@ -110,5 +129,5 @@ fn undoable_sources_match_their_golden_bytes() {
         let kind = inspector.row(Family::Producers, key, value).expect("reads").kind;
         lines.push(format!("{kind} {} {}", hex::encode(key), hex::encode(value)));
     }
-    formats::expect_lines("undo.txt", &lines);
+    lines
 }

@@ -25,7 +25,7 @@ use galoo_proto::{
 };
 use galoo_storage::{
     alias::plan::{AliasWrite, CORRECTED_ALIASES_MAX},
-    deletion::plan::{self, EventChange, Fate, view_of},
+    deletion::plan::{self, EventChange, EventStatus, view_of},
     rollup::{definition::versions::RollupVersions, maintain::rebuild},
     view::View,
 };
@@ -116,10 +116,10 @@ impl Batch {
         let mut applied = 0;
         for view in views {
             let own = owned_by(view, &self.changes);
-            let fates = view.fates(&own)?;
-            let replaced = own.iter().zip(&fates).filter_map(|(change, fate)| match fate {
-                Fate::Replaced(by) => Some((*change, *by)),
-                Fate::Stored | Fate::Gone => None,
+            let statuses = view.statuses(&own)?;
+            let replaced = own.iter().zip(&statuses).filter_map(|(change, status)| match status {
+                EventStatus::Replaced(by) => Some((*change, *by)),
+                EventStatus::Stored | EventStatus::Gone => None,
             });
 
             // A step is atomic, so one replacement tells whether it was ours.
@@ -132,8 +132,9 @@ impl Batch {
                     return Err(NodeError::OutcomeUnknown { shard: view.shard() });
                 }
             }
-            for (change, fate) in own.iter().zip(fates).filter(|(_, fate)| *fate != Fate::Stored) {
-                applied += usize::from(self.is_in_doubt && (fate != Fate::Gone || change.replacement.is_none()));
+            for (change, status) in own.iter().zip(statuses).filter(|(_, status)| *status != EventStatus::Stored) {
+                applied +=
+                    usize::from(self.is_in_doubt && (status != EventStatus::Gone || change.replacement.is_none()));
                 gone.insert(change.position());
             }
         }
@@ -189,7 +190,8 @@ impl Correction<'_> {
                 let own = owned_by(view, &changes);
                 has_moved |= view.are_moved(&own)?.contains(&true);
                 if view.state().has_tie_keys {
-                    replaced += view.fates(&own)?.iter().filter(|fate| matches!(fate, Fate::Replaced(_))).count();
+                    replaced +=
+                        view.statuses(&own)?.iter().filter(|status| matches!(status, EventStatus::Replaced(_))).count();
                 }
             }
             Ok((changes, has_moved, replaced))

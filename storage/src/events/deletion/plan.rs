@@ -60,7 +60,7 @@ impl EventChange {
 
 /// What has become of an event since it was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum EventStatus {
     /// It can be changed.
     Stored,
     /// It was deleted or erased, or has expired and cannot be replaced.
@@ -91,8 +91,8 @@ pub fn name_originals(views: &[View], changes: &mut [EventChange]) -> Result<()>
     // A copy whose original is gone is an event in its own right. Release 0.4.0 left those after a failed correction.
     for view in views {
         let own: Vec<_> = originals.iter().filter(|(_, original)| view.range().contains(original.token)).collect();
-        let fates = view.fates(&own.iter().map(|(_, original)| original).collect::<Vec<_>>())?;
-        for ((index, original), _) in own.into_iter().zip(fates).filter(|(_, fate)| *fate != Fate::Gone) {
+        let statuses = view.statuses(&own.iter().map(|(_, original)| original).collect::<Vec<_>>())?;
+        for ((index, original), _) in own.into_iter().zip(statuses).filter(|(_, status)| *status != EventStatus::Gone) {
             changes[*index] = original.clone();
         }
     }
@@ -145,8 +145,8 @@ pub fn command_of((write, change): AliasWrite, range: TokenRange) -> DeleteEvent
 }
 
 impl View {
-    /// Returns the fate of the event of each of `changes`, which must belong to this shard.
-    pub fn fates(&self, changes: &[&EventChange]) -> Result<Vec<Fate>> {
+    /// Returns the status of the event of each of `changes`, which must belong to this shard.
+    pub fn statuses(&self, changes: &[&EventChange]) -> Result<Vec<EventStatus>> {
         let seqs: RoaringTreemap = changes.iter().map(|change| change.seq.0).collect();
         let stored = self.with_expired()?.attributed(Attribution::Stored);
         let mut found = RoaringTreemap::new();
@@ -156,14 +156,14 @@ impl View {
 
         // An expired event may be gone from some replicas, whose rollups would then count its replacement beside it.
         let has_expired = |event: &Event| event.event_time_ms < self.state().events_from_ms;
-        let fate = |change: &&EventChange| match replacements.get(&change.seq) {
-            Some(replacement) => Fate::Replaced(*replacement),
+        let status = |change: &&EventChange| match replacements.get(&change.seq) {
+            Some(replacement) => EventStatus::Replaced(*replacement),
             None if !found.contains(change.seq.0) || change.replacement.as_deref().is_some_and(has_expired) => {
-                Fate::Gone
+                EventStatus::Gone
             }
-            None => Fate::Stored,
+            None => EventStatus::Stored,
         };
-        Ok(changes.iter().map(fate).collect())
+        Ok(changes.iter().map(status).collect())
     }
 
     /// Returns a narrow filter that the events of `changes` pass.

@@ -178,11 +178,11 @@ impl ApplyBatch {
                 }
                 self.hide(seqs, vec![Token::of(player).0], tie_keys.len(), tie_keys)
             }
-            Step::MoveIn(MoveIn { alias, seqs, ranks, kept_keys }) => {
+            Step::MoveIn(MoveIn { alias, seqs, ranks, retained_keys }) => {
                 let count = decode_seqs(&seqs)?.len();
                 let first_seq = self.state.last_seq + 1 - count;
                 self.mark_moved(Form::Copy, &(first_seq..=self.state.last_seq).collect())?;
-                self.store_tie_keys(first_seq, ties::of_copies(first_seq, &ranks, &kept_keys))?;
+                self.store_tie_keys(first_seq, ties::of_copies(first_seq, &ranks, &retained_keys))?;
                 // The shard of the alias has counted these events.
                 self.state.events -= count;
                 let link = Link { first_seq, token: Token::of(&alias).0, seqs };

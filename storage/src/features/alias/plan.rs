@@ -127,11 +127,11 @@ pub fn next_move(view: &View, target: &View, alias: &str, budget: &mut MoveBudge
     // The replacement of a moved event takes the place of its copy. The previous release would ignore that.
     let keys = view.tie_keys_of(&seqs)?;
     let ranks = ranks_of(&keys);
-    let mut kept_keys = Vec::new();
+    let mut retained_keys = Vec::new();
     let has_replacements = keys.iter().zip(&seqs).any(|(key, seq)| *key != seq.0.cast_signed());
     if has_replacements && view.state().version >= ClusterVersion::V5.shard_format() {
         let earlier = view.keys_of_copies(alias, target, &identity.alias_of)?;
-        kept_keys.extend(keys.iter().map(|key| earlier.get(key).copied().unwrap_or(0)));
+        retained_keys.extend(keys.iter().map(|key| earlier.get(key).copied().unwrap_or(0)));
     }
     let seqs = encode_seqs(seqs);
     let (slot_ms, slots) = time_slots(&copies);
@@ -147,7 +147,7 @@ pub fn next_move(view: &View, target: &View, alias: &str, budget: &mut MoveBudge
     };
     let mut writes = vec![write(alias, Vec::new(), Step::MoveOut(out))];
     if !copies.is_empty() {
-        let step = Step::MoveIn(MoveIn { alias: alias.to_owned(), seqs, ranks, kept_keys });
+        let step = Step::MoveIn(MoveIn { alias: alias.to_owned(), seqs, ranks, retained_keys });
         writes.push(write(&identity.alias_of, copies, step));
     }
     Ok(writes)

@@ -192,17 +192,17 @@ impl Correction<'_> {
             let has_sums = !definition.groups_by_player() || view.state().split.is_none();
             removed.retain(|cell_key, _| shard.keeps(tier, cell_key) && (has_sums || !is_sum(cell_key)));
 
-            let mut whole: BTreeSet<i64> = resolved_ms.iter().map(|time_ms| unit.start(*time_ms)).collect();
+            let mut refolded: BTreeSet<i64> = resolved_ms.iter().map(|time_ms| unit.start(*time_ms)).collect();
             if definition.groups_max.is_some() {
-                whole.extend(removed.keys().filter_map(|cell_key| bucket_of(cell_key)));
+                refolded.extend(removed.keys().filter_map(|cell_key| bucket_of(cell_key)));
             }
-            whole.retain(|start_ms| self.is_complete(*start_ms) && shard.keeps(tier, &sum_key(*start_ms)));
+            refolded.retain(|start_ms| self.is_complete(*start_ms) && shard.keeps(tier, &sum_key(*start_ms)));
 
-            let starts_ms = removed.keys().filter_map(|cell_key| bucket_of(cell_key)).chain(whole.iter().copied());
-            let is_taken = |cell_key: &[u8]| removed.contains_key(cell_key) || is_in(&whole, cell_key);
+            let starts_ms = removed.keys().filter_map(|cell_key| bucket_of(cell_key)).chain(refolded.iter().copied());
+            let is_taken = |cell_key: &[u8]| removed.contains_key(cell_key) || is_in(&refolded, cell_key);
             let (unpacked, rows) = packed::take(view, definition, tier, &span(starts_ms), &is_taken)?;
             packed_rows.extend(rows);
-            cells.extend(self.changes(tier, &removed, &whole, unpacked)?);
+            cells.extend(self.changes(tier, &removed, &refolded, unpacked)?);
 
             let inherited = inherited.of_tier(definition, tier).into_owned().cells;
             cells.extend(debits::with_removed(shard, definition, tier, inherited)?);
@@ -255,13 +255,13 @@ impl Correction<'_> {
         Ok(times_ms)
     }
 
-    /// Returns the changes of a tier. The buckets that start at `whole` are recomputed, and `cells` are those that have
+    /// Returns the changes of a tier. The buckets that start at `refolded` are recomputed, and `cells` are those that have
     /// been taken out of packed rows.
-    fn changes(&self, tier: usize, removed: &Cells, whole: &BTreeSet<i64>, mut cells: Cells) -> Result<Changes> {
+    fn changes(&self, tier: usize, removed: &Cells, refolded: &BTreeSet<i64>, mut cells: Cells) -> Result<Changes> {
         let definition = self.definition;
         let stored = StoredCells::of(&self.shard.view, definition, tier);
         let is_limited = definition.groups_max.is_some();
-        let subtracted = || removed.iter().filter(|(cell_key, _)| !is_in(whole, cell_key));
+        let subtracted = || removed.iter().filter(|(cell_key, _)| !is_in(refolded, cell_key));
 
         let mut keys: BTreeSet<Vec<u8>> = subtracted().map(|(cell_key, _)| cell_key.clone()).collect();
         keys.extend(subtracted().filter(|_| is_limited).map(|(cell_key, _)| overflow_key(cell_key)));
@@ -281,16 +281,16 @@ impl Correction<'_> {
                 stale.insert(cell_key);
             }
         }
-        cells.retain(|cell_key, cell| cell.events > 0 && !is_in(whole, cell_key));
+        cells.retain(|cell_key, cell| cell.events > 0 && !is_in(refolded, cell_key));
 
         // The other parts of a stale cell may count players whom the policy `keep` has retained, so they stay.
-        let mut recomputed = self.recompute(tier, &stale, whole)?;
+        let mut recomputed = self.recompute(tier, &stale, refolded)?;
         for (cell_key, cell) in cells.iter_mut().filter(|(cell_key, _)| stale.contains(*cell_key)) {
             let complete = recomputed.remove(cell_key).unwrap_or_else(|| Cell::new(&definition.parts));
             let parts = definition.parts.iter().zip(cell.parts.iter_mut().zip(complete.parts));
             parts.filter(|(part, _)| !part.subtracts()).for_each(|(_, (part, complete))| *part = complete);
         }
-        for start_ms in whole {
+        for start_ms in refolded {
             keys.extend(stored.keys_between(*start_ms, start_ms + 1)?);
         }
         keys.extend(recomputed.keys().cloned());
@@ -302,8 +302,8 @@ impl Correction<'_> {
         !self.shard.counts.misses_deletions && (self.complete_from_ms <= 0 || start_ms >= self.complete_from_ms)
     }
 
-    /// Folds the remaining events into the cells with the keys `stale`, and all cells of the buckets at `whole`.
-    fn recompute(&self, tier: usize, stale: &BTreeSet<Vec<u8>>, whole: &BTreeSet<i64>) -> Result<Cells> {
+    /// Folds the remaining events into the cells with the keys `stale`, and all cells of the buckets at `refolded`.
+    fn recompute(&self, tier: usize, stale: &BTreeSet<Vec<u8>>, refolded: &BTreeSet<i64>) -> Result<Cells> {
         let Self { shard, definition, .. } = *self;
         let unit = &definition.tiers[tier];
         let mut passes: Vec<(Option<Vec<String>>, Range<i64>)> = Vec::new();
@@ -318,7 +318,7 @@ impl Correction<'_> {
                 passes.push((Some(ids.into_iter().collect()), starts_ms.start..unit.end(starts_ms.end - 1)));
             }
         } else {
-            let starts_ms = stale.iter().filter_map(|cell_key| bucket_of(cell_key)).chain(whole.iter().copied());
+            let starts_ms = stale.iter().filter_map(|cell_key| bucket_of(cell_key)).chain(refolded.iter().copied());
             for start_ms in starts_ms.collect::<BTreeSet<_>>() {
                 match passes.last_mut() {
                     Some((_, pass_ms)) if (start_ms - pass_ms.start) / unit.bucket_ms < PASS_BUCKETS_MAX => {
@@ -330,7 +330,7 @@ impl Correction<'_> {
         }
 
         // Merging after each source keeps only the wanted cells in memory.
-        let is_wanted = |cell_key: &[u8]| stale.contains(cell_key) || is_in(whole, cell_key);
+        let is_wanted = |cell_key: &[u8]| stale.contains(cell_key) || is_in(refolded, cell_key);
         let mut cells = Partial::default();
         for (players, time_ms) in passes {
             let seqs = shard.counts.from_seq..=shard.watermark.seq;
