@@ -29,7 +29,6 @@ class Purchases(Session):
         expect_equal(sum(map(len, of_players)), count, "the events of single players")
 
 
-
 @contextlib.contextmanager
 def filled(binary, nodes):
     with running(binary, nodes) as cluster:
