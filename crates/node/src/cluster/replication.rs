@@ -51,7 +51,7 @@ use galoo_storage::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
 pub(crate) use self::holds::Capture;
-pub use self::snapshots::{OpenShard, SnapshotRegistry, StateEvent, Store};
+pub use self::snapshots::{OpenShard, StateEvent, Store};
 use self::{
     apply::{ApplyInput, ApplyThread, ApplyWorker},
     courier::Courier,

@@ -1,7 +1,7 @@
 //! Opens a node's storage and its connections, and starts the Raft thread with the meta group.
 
 use std::sync::{
-    Arc, Mutex,
+    Arc,
     atomic::{AtomicBool, AtomicU32, AtomicU64},
 };
 
@@ -17,13 +17,13 @@ use galoo_consensus::{
 };
 use galoo_proto::{ClusterVersion, Keyspace, NodeId, ShardId};
 use galoo_storage::shard::keyspace_of_child;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use crate::{
     LocalNode, NodeHandle, blocking,
     cluster::{
         placement::location,
-        replication::{Driver, Options, SnapshotRegistry, StateEvent, Store, transfer},
+        replication::{Driver, Options, StateEvent, Store, transfer},
     },
     config::Memory,
     lifecycle::{data_dir::Identity, old_peers},
@@ -95,21 +95,7 @@ impl LocalNode {
         let query_limit = Arc::new(QueryLimit::new(config.query_cpu_percent_min, config.write_p99_target, cpus));
         let timing = Timing { seed: rand::random(), epoch: rand::random(), ..Timing::default() };
         let (moves, state_events) = mpsc::unbounded_channel();
-        let store = Store {
-            engine: engine.clone(),
-            files: files.clone(),
-            open: Mutex::default(),
-            changes: Arc::default(),
-            entries: AtomicU64::new(0),
-            event_bytes: AtomicU64::new(0),
-            may_stall: AtomicBool::new(true),
-            applies: Notify::new(),
-            watched: Default::default(),
-            snapshots: SnapshotRegistry::default(),
-            moves,
-            colocated_shards: Mutex::default(),
-        };
-        let store = Arc::new(store);
+        let store = Arc::new(Store::new(engine.clone(), files.clone(), moves));
         let options = Options { apply_threads: config.apply_threads, log_bytes: config.log_bytes };
         let driver = Driver::start(me.0, log.clone(), timing, options, transport.clone(), store.clone(), disk.clone())?;
         // The node leads only after its clock has been checked.

@@ -59,6 +59,24 @@ pub struct Store {
 }
 
 impl Store {
+    /// Creates a store without open shards, which sends its events to `moves`.
+    pub fn new(engine: Arc<dyn Engine>, files: Arc<SegmentFiles>, moves: mpsc::UnboundedSender<StateEvent>) -> Self {
+        Self {
+            engine,
+            files,
+            open: Mutex::default(),
+            changes: Arc::default(),
+            entries: AtomicU64::new(0),
+            event_bytes: AtomicU64::new(0),
+            may_stall: AtomicBool::new(true),
+            applies: Notify::new(),
+            watched: WatchedGroups::default(),
+            snapshots: SnapshotRegistry::default(),
+            moves,
+            colocated_shards: Mutex::default(),
+        }
+    }
+
     fn lock_colocated(&self) -> MutexGuard<'_, HashMap<GroupId, BTreeSet<ShardId>>> {
         self.colocated_shards.lock().expect("co-located shards lock poisoned")
     }
@@ -97,15 +115,22 @@ impl Store {
     }
 
     /// Unregisters all shards of a group. Returns the entry of its primary shard.
+    ///
+    /// A shard that has joined another group stays registered when its former group is closed.
     pub fn closed(&self, group: GroupId) -> Option<OpenShard> {
         let colocated_shards = self.lock_colocated().remove(&group).unwrap_or_default();
         let mut open = self.lock_open();
-        for shard in colocated_shards {
+        let mut close = |shard: ShardId| {
+            if open.get(&shard).is_some_and(|existing| existing.group != group) {
+                return None;
+            }
             self.changes.forget(shard);
-            open.remove(&shard);
+            open.remove(&shard)
+        };
+        for shard in colocated_shards {
+            close(shard);
         }
-        self.changes.forget(ShardId(group.0));
-        open.remove(&ShardId(group.0))
+        close(ShardId(group.0))
     }
 }
 
@@ -230,5 +255,38 @@ impl SnapshotRegistry {
         let state = states.get_mut(name).filter(|state| state.group == group)?;
         state.served = state.served.map(|_| Instant::now());
         Some(state.export.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use galoo_proto::{GameId, TokenRange};
+    use galoo_storage::engine::memory::MemoryEngine;
+
+    use super::*;
+
+    /// A snapshot of the parent's group can report an old split again, whose child has left this node and has returned
+    /// in another group. The child's own group then fails to open, and is closed.
+    #[test]
+    fn a_shard_stays_open_when_its_former_group_is_closed() {
+        let dir = tempfile::tempdir().expect("directory");
+        let files = Arc::new(SegmentFiles::new(dir.path()).expect("opens"));
+        let store = Store::new(Arc::new(MemoryEngine::default()), files, mpsc::unbounded_channel().0);
+        let open = |shard, keyspace| {
+            let (engine, files) = (store.engine.clone(), store.files.clone());
+            let shard = Shard::open(engine, files, Keyspace(keyspace), shard, GameId(1), TokenRange::FULL);
+            OpenShard::of(&shard.expect("opens"))
+        };
+        let (primary, child) = (ShardId(18), ShardId(9));
+        let first = open(primary, 64);
+        store.opened(primary, first.clone());
+        store.opened(child, open(child, 65).in_group_of(&first));
+
+        store.opened(child, open(child, 128));
+        assert!(store.closed(GroupId(child.0)).is_none());
+        assert_eq!(store.lock_open()[&child].keyspace, Keyspace(65));
+
+        assert_eq!(store.closed(GroupId(primary.0)).map(|open| open.keyspace), Some(Keyspace(64)));
+        assert!(store.lock_open().is_empty());
     }
 }
