@@ -32,7 +32,7 @@ function parse(source: string): Exploration | undefined {
 function useDraft(current: Exploration): [Exploration, (draft: Exploration) => void] {
   const [draft, setDraft] = useState(current);
   const encoded = JSON.stringify(current);
-  const written = useRef<string>();
+  const written = useRef<string>(undefined);
   // A link or the Back button replaces the draft. The draft's own arrival in the address must not undo later typing.
   useLayoutEffect(() => {
     if (encoded !== written.current) setDraft(current);

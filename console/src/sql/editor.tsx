@@ -43,7 +43,7 @@ interface Props {
 export function Editor(props: Props): VNode {
   const { value, tables } = props;
   const element = useRef<HTMLDivElement>(null);
-  const view = useRef<EditorView>();
+  const view = useRef<EditorView>(undefined);
   const latest = useRef(props);
   latest.current = props;
   useLayoutEffect(() => {

@@ -39,7 +39,7 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
   const [result, setResult] = useState<Result & { durationMs: number }>();
   const [isSaving, setSaving] = useState(false);
   const { busy, error, run } = useAction();
-  const controller = useRef<AbortController>();
+  const controller = useRef<AbortController>(undefined);
   const edit = (change: Partial<StatementQuery>): void => setQuery((old) => ({ ...old, ...change }));
   const cancel = (): void => controller.current?.abort();
   useLayoutEffect(() => {

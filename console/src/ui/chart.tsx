@@ -125,7 +125,7 @@ function options(
 function Canvas({ plot, ...style }: Style & { plot: Plot }): VNode {
   const { bars, unfinishedFromMs = Infinity, rightAxis, format = number } = style;
   const element = useRef<HTMLDivElement>(null);
-  const chart = useRef<uPlot>();
+  const chart = useRef<uPlot>(undefined);
   const latest = useRef(plot);
   latest.current = plot;
   const [hovered, setHovered] = useState<number | null>();

@@ -7,10 +7,15 @@ interface Control<T> {
   value: T;
   set: (value: T) => void;
 }
-type InputOptions = Pick<
-  InputHTMLAttributes,
-  "type" | "placeholder" | "required" | "autocomplete" | "maxLength" | "list"
->;
+/** Preact types each kind of input separately, so the kinds cannot share one member of the union. */
+type InputOptions = Pick<InputHTMLAttributes, "placeholder" | "required" | "autocomplete" | "maxLength"> &
+  (
+    | { type?: undefined; list?: string }
+    | { type: "date" }
+    | { type: "number" }
+    | { type: "password" }
+    | { type: "search" }
+  );
 
 export function Field({ label, value, set, ...options }: Control<string> & InputOptions): VNode {
   return (
