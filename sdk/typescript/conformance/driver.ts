@@ -138,8 +138,8 @@ interface TokenScope {
 type Kind = "index" | "property_index" | "entity_kind" | "leaderboard";
 
 type Request =
-  | { op: "append"; events: Event[]; key?: string }
-  | ({ op: "transact"; writes: Write[]; key?: string } & Exemptions)
+  | { op: "append"; events: Event[]; key?: string | null }
+  | ({ op: "transact"; writes: Write[]; key?: string | null } & Exemptions)
   | { op: "alias"; from: string; to: string }
   | { op: "get"; player_ids: string[] }
   | ({ op: "read"; player_id: string; cursor?: string } & Selection)

@@ -7,9 +7,7 @@
  */
 import { Pool } from "./pool.js";
 /** The `fetch` of Node.js sends through the dispatcher under this key, which undici's `setGlobalDispatcher` sets. */
-const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.1");
-/** From undici 8, the key above holds an adapter for the dispatcher under this one. */
-const ADAPTED_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
+const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
 /** @internal For each `fetch` that `tlsFetch` has returned, a pool with the same TLS settings. */
 export const tlsPools = new WeakMap();
 const runtime = globalThis;
@@ -34,7 +32,7 @@ export function fetchWith(fetch, request, init) {
 /** Returns the pool that is equivalent to `fetch`, if there is one. A program may change that at any time. */
 function poolOf(fetch, { origin }) {
     const { process } = runtime;
-    // Only this function of Node.js 20.16 provides sockets without an import.
+    // Only this function provides sockets without an import, which a browser could not resolve.
     if (!process?.getBuiltinModule || !runtime.fetch || !isDefault(runtime.fetch, isBuiltInFetch))
         return undefined;
     const isSecure = origin.startsWith("https:");
@@ -42,12 +40,8 @@ function poolOf(fetch, { origin }) {
     if (fetch !== runtime.fetch)
         return isSecure ? tlsPools.get(fetch) : undefined;
     // Node.js creates the dispatcher at the first use of `fetch`, or at its start if it uses the proxy variables.
-    const legacy = runtime[GLOBAL_DISPATCHER];
-    const current = runtime[ADAPTED_DISPATCHER];
-    if (current && !isDefault(current, isPlainAgent))
-        return undefined;
-    const isAdapter = current && legacy?.constructor.name === "Dispatcher1Wrapper";
-    if (legacy && !isAdapter && !isDefault(legacy, isPlainAgent))
+    const dispatcher = runtime[GLOBAL_DISPATCHER];
+    if (dispatcher && !isDefault(dispatcher, isPlainAgent))
         return undefined;
     tracers ??= process.getBuiltinModule("node:diagnostics_channel").channel("undici:request:create");
     if (tracers.hasSubscribers || (isSecure && process.env?.NODE_EXTRA_CA_CERTS))

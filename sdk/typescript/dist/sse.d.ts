@@ -1,4 +1,4 @@
-/** A reader of server-sent events. `EventSource` cannot send an API key or change nodes, and Node 20 lacks it. */
+/** A reader of server-sent events. `EventSource` cannot send an API key or change nodes. */
 import type { Connection, HttpResponse } from "./http.js";
 /** A complete message of the stream. */
 export interface Message {

@@ -1,4 +1,4 @@
-/** A reader of server-sent events. `EventSource` cannot send an API key or change nodes, and Node 20 lacks it. */
+/** A reader of server-sent events. `EventSource` cannot send an API key or change nodes. */
 import { GalooError } from "./errors.js";
 /** The limit for one message, in UTF-16 code units. */
 const MESSAGE_LENGTH_MAX = 128 << 20;

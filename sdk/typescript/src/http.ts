@@ -10,9 +10,7 @@ import { Pool } from "./pool.js";
 import type { Fetch } from "./security.js";
 
 /** The `fetch` of Node.js sends through the dispatcher under this key, which undici's `setGlobalDispatcher` sets. */
-const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.1");
-/** From undici 8, the key above holds an adapter for the dispatcher under this one. */
-const ADAPTED_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
+const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
 
 /** A request to one address. */
 export interface HttpRequest {
@@ -45,7 +43,6 @@ const runtime = globalThis as {
   readonly process?: Partial<Pick<NodeJS.Process, "getBuiltinModule" | "env">>;
   readonly fetch?: Fetch;
   readonly [GLOBAL_DISPATCHER]?: object;
-  readonly [ADAPTED_DISPATCHER]?: object;
 };
 /** For each global `fetch` and global dispatcher so far, whether it is the default of Node.js. */
 const defaults = new WeakMap<object, boolean>();
@@ -70,18 +67,15 @@ export function fetchWith(fetch: Fetch, request: HttpRequest, init: RequestInit)
 /** Returns the pool that is equivalent to `fetch`, if there is one. A program may change that at any time. */
 function poolOf(fetch: Fetch, { origin }: HttpRequest): Pool | undefined {
   const { process } = runtime;
-  // Only this function of Node.js 20.16 provides sockets without an import.
+  // Only this function provides sockets without an import, which a browser could not resolve.
   if (!process?.getBuiltinModule || !runtime.fetch || !isDefault(runtime.fetch, isBuiltInFetch)) return undefined;
   const isSecure = origin.startsWith("https:");
   // `tlsFetch` itself refuses a plaintext address.
   if (fetch !== runtime.fetch) return isSecure ? tlsPools.get(fetch) : undefined;
 
   // Node.js creates the dispatcher at the first use of `fetch`, or at its start if it uses the proxy variables.
-  const legacy = runtime[GLOBAL_DISPATCHER];
-  const current = runtime[ADAPTED_DISPATCHER];
-  if (current && !isDefault(current, isPlainAgent)) return undefined;
-  const isAdapter = current && legacy?.constructor.name === "Dispatcher1Wrapper";
-  if (legacy && !isAdapter && !isDefault(legacy, isPlainAgent)) return undefined;
+  const dispatcher = runtime[GLOBAL_DISPATCHER];
+  if (dispatcher && !isDefault(dispatcher, isPlainAgent)) return undefined;
 
   tracers ??= process.getBuiltinModule("node:diagnostics_channel").channel("undici:request:create");
   if (tracers.hasSubscribers || (isSecure && process.env?.NODE_EXTRA_CA_CERTS)) return undefined;

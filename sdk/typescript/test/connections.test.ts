@@ -20,7 +20,7 @@ import { Pool } from "../src/pool.js";
 import { bodyOf, certificate, hang, type Mock, mock, mockTls, ok, open, type Received, type Reply } from "./mock.js";
 import { rows, serve, until } from "./mock.js";
 
-const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.1");
+const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
 
 function playerOf(request: Received): string {
   return (bodyOf(request) as { player_ids: [string] }).player_ids[0];
@@ -338,10 +338,8 @@ test("the pool replaces the default dispatcher, but not an Agent with options", 
   const body = `await game.get("before fetch is loaded");
     new Response();
     await game.get("after fetch is loaded");
-    const keys = [1, 2].map((version) => Symbol.for("undici.globalDispatcher." + version));
-    const key = keys.findLast((key) => globalThis[key]);
-    const agent = new globalThis[key].constructor({ connect: { timeout: 5_000 } });
-    for (const key of keys) if (globalThis[key]) globalThis[key] = agent;
+    const key = Symbol.for("undici.globalDispatcher.2");
+    globalThis[key] = new globalThis[key].constructor({ connect: { timeout: 5_000 } });
     await game.get("with options");`;
   await run(program(server, body));
   assert.deepEqual(usedFetch(server), [false, false, true]);

@@ -119,7 +119,7 @@ test("a watch backs off while each connection fails after its first message", as
 
 test("an invalid filter or start is refused before anything is sent", async (t) => {
   const { game, requests } = await mock(t, open(position("c0")));
-  for (const playerIds of [[], "ann", [7], ["\ud800"]] as never[]) {
+  for (const playerIds of [[], "ann", [7], ["\ud800"]] as string[][]) {
     await assert.rejects(game().subscribe({ playerIds }), { code: "invalid_argument" });
     await assert.rejects(game().watch({ playerIds }), { code: "invalid_argument" });
   }
