@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { RedisDriver } from "@colyseus/redis-driver";
 import { RedisPresence } from "@colyseus/redis-presence";
-import { Client } from "colyseus.js";
+import { Client } from "@colyseus/sdk";
 import { prefix, range, urls, waitUntil } from "./scenario.js";
 
 async function start(url) {
