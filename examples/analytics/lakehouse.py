@@ -17,12 +17,16 @@ from sandbox import CACHE, date_of, temporary_game, time_ms
 import galoo
 
 JAR = Path(os.environ.get("GALOO_ICEBERG_JAR") or CACHE / "jars/iceberg-spark-runtime.jar")
+JAVA_17 = CACHE / "toolchains/java-17"
 PUBLISH = "COPY events TO 'events' (FORMAT iceberg)"
 
 if not JAR.is_file():
     sys.exit(f"Spark's Iceberg runtime {JAR} was not found: run `make example-lakehouse`, or set GALOO_ICEBERG_JAR")
-if not shutil.which("java") and "JAVA_HOME" not in os.environ:
-    sys.exit("Java was not found: Spark needs Java 17 or newer, on PATH or in JAVA_HOME")
+# Spark 4.1 does not start on Java 25.
+if JAVA_17.is_dir():
+    os.environ["JAVA_HOME"] = str(JAVA_17)
+elif not shutil.which("java") and "JAVA_HOME" not in os.environ:
+    sys.exit("Java was not found: Spark needs Java 17 or 21, on PATH or in JAVA_HOME")
 
 rng = random.Random(10)
 first = [(rng.randrange(2), rng.choice([99, 499, 999])) for _ in range(600)]

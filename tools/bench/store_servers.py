@@ -425,7 +425,8 @@ class Cassandra(Server):
             for package in packages.split()
         ]
         logging = f"-Dlogback.configurationFile={self.directory}/logback.xml"
-        return ["java", *opens, logging, "-cp", f"{CACHE}/cassandra/libs/*", *arguments]
+        # Cassandra 5.0 does not start on Java 25.
+        return [f"{CACHE}/toolchains/java-17/bin/java", *opens, logging, "-cp", f"{CACHE}/cassandra/libs/*", *arguments]
 
     def nodetool(self, index: int, *arguments: str) -> str:
         tool = ["-XX:TieredStopAtLevel=1", f"-Duser.home={self.directory}", "org.apache.cassandra.tools.NodeTool"]

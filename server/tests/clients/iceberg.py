@@ -5,6 +5,7 @@ Spark is not asked.
 """
 
 import json
+import os
 import sys
 
 import psycopg
@@ -41,6 +42,10 @@ assert len(list(table.scan(one_day).plan_files())) < len(list(table.scan().plan_
 if jar:
     from pyspark.sql import SparkSession
 
+    # Spark 4.1 does not start on Java 25.
+    java_17 = os.environ.get("GALOO_CACHE", os.path.expanduser("~/.cache/galoo")) + "/toolchains/java-17"
+    if os.path.isdir(java_17):
+        os.environ["JAVA_HOME"] = java_17
     quiet = {"spark.ui.enabled": "false", "spark.sql.session.timeZone": "America/New_York", "spark.jars": jar[0]}
     session = SparkSession.builder.master("local[1]").config(map=quiet).getOrCreate()
     session.sparkContext.setLogLevel("ERROR")

@@ -13,6 +13,8 @@ COLUMNS = ["partition", "offset", "unix_millis(timestamp)", "key", "value", "hea
 
 
 def session():
+    # Spark 4.1 does not start on Java 25.
+    os.environ["JAVA_HOME"] = str(CACHE / "toolchains/java-17")
     # Spark's own jars come first on the class path.
     jars = ",".join(str(jar) for jar in (CACHE / "spark-kafka/libs").glob("*.jar"))
     options = {"spark.jars": jars, "spark.ui.enabled": "false", "spark.ui.showConsoleProgress": "false"}
