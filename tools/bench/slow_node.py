@@ -155,7 +155,8 @@ def compare(binary: str, label: str) -> Iterator[Figure]:
             slow = cluster.nodes[-1].process
             assert slow is not None
             ports.pop()
-            stutterer = multiprocessing.Process(target=stutter, args=(slow.pid,), daemon=True)
+            # A fork server would import the main module again, and the measurement would start before the stops.
+            stutterer = multiprocessing.get_context("fork").Process(target=stutter, args=(slow.pid,), daemon=True)
             stutterer.start()
             cleanup.callback(slow.send_signal, signal.SIGCONT)
             cleanup.callback(stutterer.join)
