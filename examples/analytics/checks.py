@@ -27,7 +27,7 @@ def check(question: str, answer: Rows, truth: Rows) -> None:
         print(f"  ... {len(rows)} rows in total")
     sys.stdout.flush()
     for number, (actual, expected) in enumerate(zip_longest(rows, truth, fillvalue=()), 1):
-        if len(actual) != len(expected) or not all(map(_is_equal, actual, expected)):
+        if len(actual) != len(expected) or not all(map(_is_equal, actual, expected, strict=True)):
             sys.exit(f"FAILED: {question}\n  row {number} is {tuple(actual)}, but should be {tuple(expected)}")
     if not rows:
         sys.exit(f"FAILED: {question}\n  there are no rows to compare")

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import date, timedelta
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 sys.path.extend(str(Path(__file__).resolve().parents[2] / path) for path in ("sdk/python/src", "examples/drivers"))
 
@@ -27,7 +27,6 @@ __all__ = ["CACHE", "GALOO", "GAME", "WAIT_SECONDS", "Node", "note", "temporary_
 
 CACHE = Path(os.environ.get("GALOO_CACHE") or Path.home() / ".cache/galoo")
 GAME = "arena"
-T = TypeVar("T")
 
 
 def date_of(day: int) -> date:
@@ -40,7 +39,7 @@ def time_ms(day: int, second: int = 0) -> int:
     return ((date_of(day) - date(1970, 1, 1)).days * 86_400 + second) * 1000
 
 
-def wait_for(description: str, poll: Callable[[], T]) -> T:
+def wait_for[T](description: str, poll: Callable[[], T]) -> T:
     """Returns the first true result of `poll`."""
     deadline = time.monotonic() + WAIT_SECONDS
     while not (result := poll()):

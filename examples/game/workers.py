@@ -49,7 +49,7 @@ def keep_running(worker: Callable[[Backend], None], backend: Backend) -> None:
     while True:
         try:
             worker(backend)
-        except (galoo.Rejected, galoo.Unauthenticated, galoo.PermissionDenied):
+        except galoo.Rejected, galoo.Unauthenticated, galoo.PermissionDenied:
             # These need a change of the code or of the credentials.
             raise
         except galoo.GalooError as error:

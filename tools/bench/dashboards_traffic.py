@@ -73,7 +73,7 @@ class Traffic:
     start_seconds: float = 0
 
     @staticmethod
-    def prepare(tools: Tools, rate: int, seconds: float) -> "Traffic":
+    def prepare(tools: Tools, rate: int, seconds: float) -> Traffic:
         events = max(BATCH_EVENTS, round(rate * seconds))
         return Traffic(bodies(tools, events, f"--seed={SEED}", f"--end-ms={END_MS}"), rate)
 

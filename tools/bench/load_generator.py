@@ -40,10 +40,10 @@ class Result:
     server_cpu_us: float
     # The server's voluntary context switches per operation.
     server_switches: float
-    hot: "Result | None"
+    hot: Result | None
 
     @staticmethod
-    def parse(report: dict[str, Any]) -> "Result":
+    def parse(report: dict[str, Any]) -> Result:
         count, missing = report["operations"], float("nan")
         return Result(
             operations=count,

@@ -40,7 +40,7 @@ class Case:
     driver: str | None = None
     system: str = GALOO
 
-    def on(self, system: str) -> "Case":
+    def on(self, system: str) -> Case:
         return replace(self, system=system)
 
     @property
@@ -58,7 +58,7 @@ class Ratio:
     reference: Case
     limit: float | None = None
 
-    def with_baseline(self) -> "Ratio":
+    def with_baseline(self) -> Ratio:
         """Returns the same ratio for the baseline binary, which has no goal."""
         reference = self.reference.on(BASELINE) if self.reference.system == GALOO else self.reference
         return Ratio(self.quantity, self.case.on(BASELINE), reference)

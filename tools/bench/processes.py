@@ -17,7 +17,7 @@ def stat_fields(pid: int) -> list[str]:
     """Returns the fields of /proc/PID/stat after the command name, or none if the process has exited."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
 
 
@@ -111,7 +111,7 @@ def disk_read_bytes(roots: Sequence[int]) -> int | None:
             lines = Path(f"/proc/{pid}/io").read_text().splitlines()
         except PermissionError:
             return None
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         total += sum(int(line.split()[1]) for line in lines if line.startswith("read_bytes:"))
     return total

@@ -4,11 +4,8 @@ import argparse
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from harness import Figure, Tools, table
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -30,7 +27,7 @@ FULL = Plan(rounds=5, seconds=10, warm_up_seconds=2, fill_seconds=3_600)
 QUICK = Plan(rounds=3, seconds=2, warm_up_seconds=0.5, fill_seconds=45)
 
 
-def rotated(items: Sequence[T], turn: int) -> list[T]:
+def rotated[T](items: Sequence[T], turn: int) -> list[T]:
     """Returns the order of a round, so that no measurement always runs first."""
     first = turn % len(items)
     return [*items[first:], *items[:first]]

@@ -68,11 +68,11 @@ class Command:
     summary: str
     usage: str = ""
     options: list[Entry] = field(default_factory=list)
-    subcommands: list["Command"] = field(default_factory=list)
+    subcommands: list[Command] = field(default_factory=list)
     # The paragraphs after the options, which are mostly examples.
     notes: list[str] = field(default_factory=list)
 
-    def leaves(self) -> Iterator["Command"]:
+    def leaves(self) -> Iterator[Command]:
         """Yields the runnable commands at or below this one."""
         if not self.subcommands:
             yield self

@@ -32,7 +32,11 @@ def extends(actual: Any, expected: Any) -> bool:
             key in actual and extends(actual[key], value) for key, value in expected.items()
         )
     if isinstance(expected, list):
-        return isinstance(actual, list) and len(actual) == len(expected) and all(map(extends, actual, expected))
+        return (
+            isinstance(actual, list)
+            and len(actual) == len(expected)
+            and all(map(extends, actual, expected, strict=True))
+        )
     return bool(actual == expected) and isinstance(actual, bool) == isinstance(expected, bool)
 
 

@@ -8,11 +8,9 @@ import socket
 import ssl
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from nodes import TIMEOUT_S, require
-
-T = TypeVar("T")
 
 PRODUCE, FETCH, OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR, JOIN_GROUP = 0, 1, 8, 9, 10, 11
 SYNC_GROUP, DESCRIBE_GROUPS, SASL_HANDSHAKE, INIT_PRODUCER_ID, SASL_AUTHENTICATE = 14, 15, 17, 22, 36
@@ -97,7 +95,7 @@ class Reader:
     def blob(self) -> bytes:
         return self.take(self.integer(4))
 
-    def array(self, element: Callable[[], T]) -> list[T]:
+    def array[T](self, element: Callable[[], T]) -> list[T]:
         return [element() for _ in range(self.integer(4))]
 
     def varint(self) -> int:

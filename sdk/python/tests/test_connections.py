@@ -15,6 +15,7 @@ import tempfile
 import threading
 import time
 import unittest
+import warnings
 import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -297,8 +298,8 @@ class Connections(Case):
         game = self.connect(server, server)
         subscription = await self.do(game.subscribe)
         await self.reads(game, "a")
-        # Another thread may be routing a call at the time of a fork.
-        with game._endpoint._router._lock:
+        # Another thread may be routing a call at the time of a fork. Python warns about such forks.
+        with game._endpoint._router._lock, warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             if (pid := os.fork()) == 0:
                 child()
         self.assertEqual(os.waitpid(pid, 0)[1], 0)

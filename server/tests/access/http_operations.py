@@ -80,7 +80,7 @@ def request(world, identity, method, path, body=None, headers=(), listener="http
 
     try:
         connection, response = send(IDLE_CONNECTIONS[port].popleft())
-    except (IndexError, ConnectionError, ssl.SSLEOFError):
+    except IndexError, ConnectionError, ssl.SSLEOFError:
         # No connection is idle, or the node has closed it.
         connection, response = send(HTTPSConnection("127.0.0.1", port, timeout=WAIT_SECONDS, context=tls(world.ca)))
     try:

@@ -29,7 +29,10 @@ def expect_same(actual, expected, subject):
 
     expect(expected, f"{subject} has no rows")
     for own, other in zip(actual, expected, strict=False):
-        expect(len(own) == len(other) and all(map(is_same, own, other)), f"{subject}: got {own}, expected {other}")
+        expect(
+            len(own) == len(other) and all(map(is_same, own, other, strict=True)),
+            f"{subject}: got {own}, expected {other}",
+        )
     expect_equal(len(actual), len(expected), f"the rows of {subject}")
 
 

@@ -33,7 +33,7 @@ class Program:
     # The source of each mount point, and whether it is read-only.
     mounts: dict[str, tuple[Path, bool]] = field(default_factory=dict)
 
-    def running(self, *command: str) -> "Program":
+    def running(self, *command: str) -> Program:
         return replace(self, command=list(command))
 
 

@@ -169,11 +169,12 @@ class Workload:
                 floors = [max(offsets) for offsets in zip(self.observed, *self.acknowledged, strict=True)]
                 try:
                     response = Connection(server).call("OffsetFetch", 5, group_id=GROUP, topics=topics)
-                except (OSError, AssertionError):
+                except OSError, AssertionError:
                     continue
                 if response.error_code == 0:
                     found = [partition.committed_offset for partition in response.topics[0].partitions]
-                    assert all(map(int.__ge__, found, floors)), f"the offsets went back from {floors} to {found}"
+                    is_monotonic = all(map(int.__ge__, found, floors, strict=True))
+                    assert is_monotonic, f"the offsets went back from {floors} to {found}"
                     self.observed = found
 
 

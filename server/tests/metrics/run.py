@@ -154,7 +154,7 @@ class Game:
             wanted = sorted(map(plain, self.duck.execute(sql.format("want_")).fetchall()), key=sort_key)
             expect(wanted, f"{sql} has no rows")
             for row, wanted_row in zip(found, wanted, strict=False):
-                is_equal = len(row) == len(wanted_row) and all(map(is_close, row, wanted_row))
+                is_equal = len(row) == len(wanted_row) and all(map(is_close, row, wanted_row, strict=True))
                 expect(is_equal, f"{sql} {step}: found {row}, expected {wanted_row}")
             expect_equal(len(found), len(wanted), f"the number of rows of {sql} {step}")
 

@@ -146,7 +146,7 @@ def compare(sql: str, expected: Result, got: Result) -> tuple[str, object, objec
         return "missing error", expected, got
     if len(expected.names) == len(got.names):
         for number, (left, right) in enumerate(zip(expected.rows, got.rows, strict=False), start=1):
-            if not all(map(equal, left, right, expected.types)):
+            if not all(map(equal, left, right, expected.types, strict=True)):
                 return "wrong result", f"row {number} is {left}", f"row {number} is {right}"
     if len(expected.rows) != len(got.rows):
         return "wrong result", expected, got

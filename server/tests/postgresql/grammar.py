@@ -41,13 +41,13 @@ class Tree:
 
     kind: str
     production: str
-    children: tuple["Tree", ...] = ()
+    children: tuple[Tree, ...] = ()
 
     def __str__(self) -> str:
         children = iter(self.children)
         return HOLE.sub(lambda _: str(next(children)), self.production)
 
-    def descendants(self) -> Iterator["Tree"]:
+    def descendants(self) -> Iterator[Tree]:
         for child in self.children:
             yield child
             yield from child.descendants()

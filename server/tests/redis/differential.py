@@ -103,7 +103,7 @@ def is_same_time(ours: Reply, theirs: Reply) -> bool:
 def is_same_list(ours: Reply, theirs: Reply, is_same_element: Callable[[Reply, Reply], bool]) -> bool:
     if ours.kind != theirs.kind or not isinstance(ours.value, list) or not isinstance(theirs.value, list):
         return ours == theirs
-    return len(ours.value) == len(theirs.value) and all(map(is_same_element, ours.value, theirs.value))
+    return len(ours.value) == len(theirs.value) and all(map(is_same_element, ours.value, theirs.value, strict=True))
 
 
 def is_same_delivery(ours: Reply, theirs: Reply) -> bool:
@@ -156,7 +156,7 @@ def is_same(command: Command, ours: Reply, theirs: Reply) -> bool:
         is_stream = command[1].upper() == b"STREAM"
         return is_same_info(ours, theirs) if is_stream else is_same_list(ours, theirs, is_same_info)
     if name.startswith((b"Z", b"BZ")):
-        return shape(ours) == shape(theirs) and all(map(is_same_score, leaves(ours), leaves(theirs)))
+        return shape(ours) == shape(theirs) and all(map(is_same_score, leaves(ours), leaves(theirs), strict=True))
     if isinstance(ours.value, list) and isinstance(theirs.value, list):
         if name in UNORDERED:
             return sorted(ours.value) == sorted(theirs.value)

@@ -5,7 +5,7 @@ import functools
 import ssl
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Literal, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Literal, Self, Unpack
 
 from . import _declarations, _jobs, _operations, _state
 from ._backlog import Backlog, OnError
@@ -48,8 +48,6 @@ from ._writes import Writes
 if TYPE_CHECKING:
     import pandas
 
-T = TypeVar("T")
-
 
 def connect_async(
     addresses: str | Sequence[str],
@@ -62,7 +60,7 @@ def connect_async(
     attempt_timeout: float = 25.0,
     tls: ssl.SSLContext | None = None,
     allow_plaintext_credentials: bool = False,
-) -> "AsyncGame":
+) -> AsyncGame:
     """Returns a client that the tasks of one event loop can share. It opens connections when it first needs them.
 
     `addresses` are the HTTP URLs of any nodes, as a list or separated by commas. `timeout` limits a request with all
@@ -118,11 +116,11 @@ class AsyncGame:
         """Reads up to 1,000 players at one instant, and returns them in the given order."""
         return await self._transport.run(_state.read(self._endpoint, player_ids, options))
 
-    def transaction(self) -> "AsyncTransaction":
+    def transaction(self) -> AsyncTransaction:
         """Returns an empty transaction. Nothing is sent or locked until `commit`."""
         return AsyncTransaction(self._endpoint, self._transport)
 
-    async def update(
+    async def update[T](
         self,
         player_ids: Iterable[str],
         decide: Callable[[dict[str, Player], Writes], Awaitable[T] | T],
@@ -149,7 +147,7 @@ class AsyncGame:
         result: T = await self._transport.run(operation)
         return result
 
-    def scan(self, player_id: str | None = None, **options: Unpack[ScanOptions]) -> "AsyncScan":
+    def scan(self, player_id: str | None = None, **options: Unpack[ScanOptions]) -> AsyncScan:
         """Selects a player's events in time order, or the game's events shard by shard."""
         return AsyncScan(self._endpoint, self._transport, player_id, options)
 
@@ -222,7 +220,7 @@ class AsyncGame:
         """Drops an index, but not its cells. Returns False if it did not exist."""
         return await self._transport.run(_declarations.drop_index(self._endpoint, name))
 
-    def index(self, name: str, *, max_staleness_ms: int | None = None) -> "AsyncIndex":
+    def index(self, name: str, *, max_staleness_ms: int | None = None) -> AsyncIndex:
         """Selects an index. `max_staleness_ms`, at most 60,000, lets queries read a snapshot of up to that age."""
         return AsyncIndex(IndexQueries(self._endpoint, name, max_staleness_ms), self._transport)
 
@@ -279,7 +277,7 @@ class AsyncGame:
         at_ms: int | None = None,
         max_staleness_ms: int | None = None,
         including: tuple[str, int] | None = None,
-    ) -> "AsyncLeaderboard":
+    ) -> AsyncLeaderboard:
         """Selects a leaderboard or a partition of it, in the period that contains `at_ms`, by default now.
 
         `max_staleness_ms`, at most 60,000, lets reads share an earlier snapshot of up to that age. With
@@ -315,7 +313,7 @@ class AsyncGame:
         sources: Iterable[str] = (),
         sinks: Iterable[str] = (),
         timeout: float | None = None,
-    ) -> "AsyncJob":
+    ) -> AsyncJob:
         """Starts an `UPDATE`, `INSERT` or `DELETE` on state as a job, which changes each selected row exactly once.
 
         If a job has this name, the call returns it and ignores the statement, so it is safe to repeat. `timeout` limits
@@ -326,7 +324,7 @@ class AsyncGame:
         await self._transport.run(operation)
         return self.job(name)
 
-    def job(self, name: str) -> "AsyncJob":
+    def job(self, name: str) -> AsyncJob:
         """Selects a job."""
         return AsyncJob(self._endpoint, self._transport, name)
 

@@ -5,7 +5,6 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import TypeAlias
 
 from . import _operations
 from ._errors import AppendFailed, BufferFull, EventsFailed, GalooError
@@ -17,8 +16,8 @@ BATCH_EVENTS_MAX = 10_000
 BATCH_BYTES_MAX = 2 << 20
 BUFFER_BYTES_MAX = 64 << 20
 
-OnError: TypeAlias = Callable[[Event, GalooError], object]
-Item: TypeAlias = _operations.EncodedEvent
+type OnError = Callable[[Event, GalooError], object]
+type Item = _operations.EncodedEvent
 
 _log = logging.getLogger("galoo")
 

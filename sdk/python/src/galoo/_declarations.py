@@ -7,17 +7,13 @@ import dataclasses
 import json
 import time
 from collections.abc import Callable, Iterable
-from typing import Any, Literal, TypedDict, TypeVar
+from typing import Any, Literal, TypedDict
 
 from ._errors import GalooError, Unavailable
 from ._models import EntityKind, IndexColumn, IndexStatus, LeaderboardStatus, PropertyIndexStatus
 from ._operations import sql, sql_string
 from ._protocol import Endpoint, Operation, Sleep, backoff, path_segment
 from ._values import dumps, present, strings
-
-Built = TypeVar("Built", IndexStatus, PropertyIndexStatus, LeaderboardStatus)
-Flat = TypeVar("Flat", EntityKind, PropertyIndexStatus, LeaderboardStatus)
-T = TypeVar("T")
 
 
 class LeaderboardOptions(TypedDict, total=False):
@@ -41,18 +37,18 @@ class LeaderboardOptions(TypedDict, total=False):
     end_events: bool
 
 
-def _record(kind: type[Flat], fields: Any) -> Flat:
+def _record[Flat: (EntityKind, PropertyIndexStatus, LeaderboardStatus)](kind: type[Flat], fields: Any) -> Flat:
     return kind(*(fields[field.name] for field in dataclasses.fields(kind)))
 
 
-def _change(endpoint: Endpoint, method: str, path: str, body: bytes, convert: Callable[[Any], T]) -> Operation[T]:
+def _change[T](endpoint: Endpoint, method: str, path: str, body: bytes, convert: Callable[[Any], T]) -> Operation[T]:
     final_code = "not_found" if method == "DELETE" else "already_exists"
     return endpoint.send(
         method, path, body, lambda text: convert(json.loads(text)), is_idempotent_write=True, final_code=final_code
     )
 
 
-def _list(endpoint: Endpoint, path: str, member: str, convert: Callable[[Any], T]) -> Operation[list[T]]:
+def _list[T](endpoint: Endpoint, path: str, member: str, convert: Callable[[Any], T]) -> Operation[list[T]]:
     return endpoint.send("GET", path, b"", lambda text: [convert(item) for item in json.loads(text)[member]])
 
 
@@ -67,11 +63,11 @@ def _drop(endpoint: Endpoint, path: str, listing: Callable[[Endpoint], Operation
     return False
 
 
-def _name(status: Built) -> str:
+def _name[Built: (IndexStatus, PropertyIndexStatus, LeaderboardStatus)](status: Built) -> str:
     return status.property if isinstance(status, PropertyIndexStatus) else status.name
 
 
-def _until_ready(
+def _until_ready[Built: (IndexStatus, PropertyIndexStatus, LeaderboardStatus)](
     endpoint: Endpoint, status: Built, listing: Callable[[Endpoint], Operation[list[Built]]]
 ) -> Operation[Built]:
     """Polls the list instead of repeating the declaration, which would undo a concurrent drop."""

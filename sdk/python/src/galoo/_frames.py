@@ -22,14 +22,14 @@ _SQL_DTYPES = {
 }
 
 
-def frame(names: Sequence[str], rows: Sequence[Sequence[Any]], sql_types: Sequence[str] = ()) -> "pandas.DataFrame":
+def frame(names: Sequence[str], rows: Sequence[Sequence[Any]], sql_types: Sequence[str] = ()) -> pandas.DataFrame:
     """Returns a frame whose integer columns are nullable, so that a null never turns them into floats."""
     try:
         import pandas
     except ImportError as error:
         raise ImportError("to_pandas needs pandas: install galoo with the extra [pandas]") from error
 
-    def column(index: int) -> "pandas.Series[Any]":
+    def column(index: int) -> pandas.Series[Any]:
         values = [row[index] for row in rows]
         kinds = {type(value) for value in values if value is not None}
         if not kinds and index < len(sql_types):

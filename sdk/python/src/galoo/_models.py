@@ -336,7 +336,7 @@ class Table:
         return frame([column.name for column in self.columns], self.rows, [column.type for column in self.columns])
 
 
-def events_frame(events: Sequence[StoredEvent]) -> "pandas.DataFrame":
+def events_frame(events: Sequence[StoredEvent]) -> pandas.DataFrame:
     """Returns a frame with a column per property. A property whose name is taken gets the prefix `prop.`."""
     names = ["player_id", "event_type", "event_time", "ingest_time", "shard", "seq"]
     properties = list(dict.fromkeys(name for event in events for name in event.properties))

@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping, Sequence, Set
 from decimal import Decimal
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypedDict
 
 from ._errors import AppendFailed, GalooError
 from ._models import Aliased, Appended, Column, Event, PlayerToken, StoredEvent, Table
@@ -13,10 +13,10 @@ from ._routing import only_player
 from ._security import basic
 from ._values import Parameter, Value, decode_sql_rows, dumps, encode, encode_parameter, present, strings
 
-Condition: TypeAlias = (
+type Condition = (
     tuple[str, Literal["eq", "ne", "lt", "le", "gt", "ge", "in"], Value] | tuple[str, Literal["exists", "absent"]]
 )
-EncodedEvent: TypeAlias = tuple[Event, bytes]
+type EncodedEvent = tuple[Event, bytes]
 
 # These may mistake a query for a write, which only costs it a retry, but never a write for a query.
 _QUERY_START = re.compile(r"[\s(]*(select|with|values|table|show)\b", re.IGNORECASE)

@@ -9,7 +9,7 @@ import threading
 import time
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from ._http import Address
 
@@ -27,11 +27,7 @@ class _Event(Protocol):
     def set(self) -> None: ...
 
 
-C = TypeVar("C", bound=_Connection)
-E = TypeVar("E", bound=_Event)
-
-
-class Lease(Generic[C, E]):
+class Lease[C: _Connection, E: _Event]:
     """One attempt's claim to a connection. If the pool has no idle one, the attempt opens `connection` itself."""
 
     __slots__ = ("address", "connection", "granted", "is_reusable")
@@ -44,7 +40,7 @@ class Lease(Generic[C, E]):
         self.is_reusable = False
 
 
-class Pool(Generic[C, E]):
+class Pool[C: _Connection, E: _Event]:
     """The connections of one process. Thread-safe."""
 
     def __init__(self, new_event: Callable[[], E]) -> None:

@@ -11,7 +11,7 @@ import random
 import time
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from ._errors import (
@@ -50,8 +50,7 @@ class Call:
     function: Callable[[], Any]
 
 
-T = TypeVar("T")
-Operation: TypeAlias = Generator[Request | Sleep | Call, Any, T]
+type Operation[T] = Generator[Request | Sleep | Call, Any, T]
 
 
 @dataclass(frozen=True)
@@ -85,7 +84,7 @@ def failure_of(outcome: Response | TransportError, url: str) -> Failure:
     try:
         fields = json.loads(outcome.body)["error"]
         error = server_error(fields)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         # A proxy, or a node that predates the API, wrote this response.
         transient = outcome.status in (408, 429) or outcome.status >= 500
         codes = {401: "unauthenticated", 403: "permission_denied", 404: "not_found"}
@@ -105,7 +104,7 @@ def failure_of(outcome: Response | TransportError, url: str) -> Failure:
     return Failure(error, retryable, outcome.status >= 500 and outcome.status != 503)
 
 
-def _result_of(outcome: Response | TransportError, url: str, parse: Callable[[bytes], T | Failure]) -> T | Failure:
+def _result_of[T](outcome: Response | TransportError, url: str, parse: Callable[[bytes], T | Failure]) -> T | Failure:
     if not isinstance(outcome, Response) or outcome.status != 200:
         return failure_of(outcome, url)
     try:
@@ -186,7 +185,7 @@ class Endpoint:
             self.current = (node + 1) % len(self.addresses)
         return backoff(failures) + _requested_delay(error)
 
-    def send(
+    def send[T](
         self,
         method: str,
         path: str,

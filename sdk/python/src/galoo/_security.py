@@ -7,14 +7,13 @@ import os
 import re
 import ssl
 from collections.abc import Sequence
-from typing import TypeAlias
 
 import certifi
 
 from ._errors import GalooError
 from ._http import Address
 
-FilePath: TypeAlias = str | os.PathLike[str]
+type FilePath = str | os.PathLike[str]
 
 VISIBLE_ASCII = re.compile(r"[!-~]+")
 

@@ -64,7 +64,7 @@ class Follower:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _follow(self) -> Generator[Batch | ChangeBatch, None, None]:
+    def _follow(self) -> Generator[Batch | ChangeBatch]:
         while not self._closed.is_set():
             request = self._stream.connect()
             reader = ResponseReader()
@@ -152,7 +152,7 @@ class AsyncFollower:
         first, self._first = self._first, None
         return first or await anext(self._batches, None)
 
-    async def _follow(self) -> AsyncGenerator[Batch | ChangeBatch, None]:
+    async def _follow(self) -> AsyncGenerator[Batch | ChangeBatch]:
         while True:
             request = self._stream.connect()
             reader = ResponseReader()

@@ -5,7 +5,7 @@ import functools
 import ssl
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Literal, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Literal, Self, Unpack
 
 from . import _declarations, _jobs, _operations, _state
 from ._backlog import Backlog, OnError
@@ -48,8 +48,6 @@ from ._writes import Writes
 if TYPE_CHECKING:
     import pandas
 
-T = TypeVar("T")
-
 
 def connect(
     addresses: str | Sequence[str],
@@ -62,7 +60,7 @@ def connect(
     attempt_timeout: float = 25.0,
     tls: ssl.SSLContext | None = None,
     allow_plaintext_credentials: bool = False,
-) -> "Game":
+) -> Game:
     """Returns a client that threads can share. It opens connections when it first needs them.
 
     `addresses` are the HTTP URLs of any nodes, as a list or separated by commas. `timeout` limits a request with all
@@ -118,11 +116,11 @@ class Game:
         """Reads up to 1,000 players at one instant, and returns them in the given order."""
         return self._transport.run(_state.read(self._endpoint, player_ids, options))
 
-    def transaction(self) -> "Transaction":
+    def transaction(self) -> Transaction:
         """Returns an empty transaction. Nothing is sent or locked until `commit`."""
         return Transaction(self._endpoint, self._transport)
 
-    def update(
+    def update[T](
         self,
         player_ids: Iterable[str],
         decide: Callable[[dict[str, Player], Writes], T],
@@ -148,7 +146,7 @@ class Game:
         result: T = self._transport.run(operation)
         return result
 
-    def scan(self, player_id: str | None = None, **options: Unpack[ScanOptions]) -> "Scan":
+    def scan(self, player_id: str | None = None, **options: Unpack[ScanOptions]) -> Scan:
         """Selects a player's events in time order, or the game's events shard by shard."""
         return Scan(self._endpoint, self._transport, player_id, options)
 
@@ -221,7 +219,7 @@ class Game:
         """Drops an index, but not its cells. Returns False if it did not exist."""
         return self._transport.run(_declarations.drop_index(self._endpoint, name))
 
-    def index(self, name: str, *, max_staleness_ms: int | None = None) -> "Index":
+    def index(self, name: str, *, max_staleness_ms: int | None = None) -> Index:
         """Selects an index. `max_staleness_ms`, at most 60,000, lets queries read a snapshot of up to that age."""
         return Index(IndexQueries(self._endpoint, name, max_staleness_ms), self._transport)
 
@@ -278,7 +276,7 @@ class Game:
         at_ms: int | None = None,
         max_staleness_ms: int | None = None,
         including: tuple[str, int] | None = None,
-    ) -> "Leaderboard":
+    ) -> Leaderboard:
         """Selects a leaderboard or a partition of it, in the period that contains `at_ms`, by default now.
 
         `max_staleness_ms`, at most 60,000, lets reads share an earlier snapshot of up to that age. With
@@ -314,7 +312,7 @@ class Game:
         sources: Iterable[str] = (),
         sinks: Iterable[str] = (),
         timeout: float | None = None,
-    ) -> "Job":
+    ) -> Job:
         """Starts an `UPDATE`, `INSERT` or `DELETE` on state as a job, which changes each selected row exactly once.
 
         If a job has this name, the call returns it and ignores the statement, so it is safe to repeat. `timeout` limits
@@ -325,7 +323,7 @@ class Game:
         self._transport.run(operation)
         return self.job(name)
 
-    def job(self, name: str) -> "Job":
+    def job(self, name: str) -> Job:
         """Selects a job."""
         return Job(self._endpoint, self._transport, name)
 

@@ -11,7 +11,7 @@ import ssl
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from ._connection import AsyncConnection, Connection
 from ._errors import GalooError
@@ -19,11 +19,10 @@ from ._http import ConnectError, Request, Response, ResponseReader, TransportErr
 from ._pool import CONNECTIONS_MAX, Lease, Pool
 from ._protocol import Call, Operation, Sleep
 
-T = TypeVar("T")
-_Pool: TypeAlias = Pool[Connection, threading.Event]
-_Lease: TypeAlias = Lease[Connection, threading.Event]
-_AsyncPool: TypeAlias = Pool[AsyncConnection, asyncio.Event]
-_AsyncLease: TypeAlias = Lease[AsyncConnection, asyncio.Event]
+type _Pool = Pool[Connection, threading.Event]
+type _Lease = Lease[Connection, threading.Event]
+type _AsyncPool = Pool[AsyncConnection, asyncio.Event]
+type _AsyncLease = Lease[AsyncConnection, asyncio.Event]
 
 _POOL_EXHAUSTED = f"all {CONNECTIONS_MAX} connections of the client are in use"
 
@@ -40,7 +39,7 @@ class Transport:
         self._pool: _Pool = Pool(threading.Event)
         self._is_closed = False
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         """Runs an operation to completion."""
         result: Any = None
         try:
@@ -136,7 +135,7 @@ class AsyncTransport:
         self._current: tuple[asyncio.AbstractEventLoop | None, _AsyncPool] = None, Pool(asyncio.Event)
         self._is_closed = False
 
-    async def run(self, operation: Operation[T]) -> T:
+    async def run[T](self, operation: Operation[T]) -> T:
         """Runs an operation to completion."""
         result: Any = None
         try:

@@ -7,14 +7,14 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Any, TypeAlias
+from typing import Any
 
 from ._errors import GalooError
 
-Value: TypeAlias = bool | int | float | str | bytes | Sequence[Any] | Mapping[str, Any] | None
+type Value = bool | int | float | str | bytes | Sequence[Any] | Mapping[str, Any] | None
 """A cell's value. Integers have 64 bits. Lists and maps are stored as JSON, so they cannot contain bytes or NaN."""
 
-Parameter: TypeAlias = Value | Decimal | date
+type Parameter = Value | Decimal | date
 """A parameter of a SQL statement."""
 
 _WRAPPERS = frozenset(("$bytes", "$float", "$json"))
