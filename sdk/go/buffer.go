@@ -151,8 +151,7 @@ func (b *Buffer) run(ctx context.Context) {
 	defer b.abort()
 	for batch, playerID := b.nextBatch(); batch != nil; batch, playerID = b.nextBatch() {
 		_, err := b.client.appendEncoded(ctx, batch, playerID, nil)
-		var partial *AppendError
-		if errors.As(err, &partial) {
+		if partial, ok := errors.AsType[*AppendError](err); ok {
 			for _, failed := range partial.Failed {
 				b.report(batch[failed.Index], failed.Err)
 			}

@@ -35,15 +35,13 @@ func TestBufferKeepsOrderUnderBackpressureAndFlushesOnClose(t *testing.T) {
 	b := serve(t, unavailable, store(stored)).client().Buffer(options)
 	var writers sync.WaitGroup
 	for player := range 4 {
-		writers.Add(1)
-		go func() {
-			defer writers.Done()
+		writers.Go(func() {
 			properties := map[string]any{}
 			for i := range 100 {
 				properties["i"] = i
 				must(0, b.Add(ctx, Event{PlayerID: fmt.Sprint(player), Type: "t", Properties: properties}))
 			}
-		}()
+		})
 	}
 	writers.Wait()
 	equal(t, b.Close(ctx), nil)

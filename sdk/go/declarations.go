@@ -22,8 +22,7 @@ func NoWait() DeclareOption { return func(waits *bool) { *waits = false } }
 func declare[R any](ctx context.Context, c *Client, method, path string, request object) (response R, err error) {
 	err = roundTrip(ctx, c, method, path, idempotentWrite, request, func(r *R) error { response = *r; return nil })
 	// Another definition of the name has the HTTP status of a rejection, but it is not a result of the game's state.
-	var rejected *RejectedError
-	if errors.As(err, &rejected) {
+	if rejected, ok := errors.AsType[*RejectedError](err); ok {
 		err = rejected.Unwrap()
 	}
 	return response, err

@@ -27,8 +27,7 @@ func Example() {
 	tx.Player("bob").Increment("items", "sword", 1).Increment("wallet", "gold", -50, galoo.Floor(0))
 	_, err := tx.Commit(ctx, galoo.Key("trade-17"))
 
-	var rejected *galoo.RejectedError
-	if errors.As(err, &rejected) {
+	if rejected, ok := errors.AsType[*galoo.RejectedError](err); ok {
 		fmt.Println("no trade:", rejected.Message)
 	} else if err != nil {
 		log.Fatal(err)

@@ -1,3 +1,3 @@
 module galoo.example/galoo
 
-go 1.23
+go 1.27

@@ -107,9 +107,7 @@ func TestCancelledCallsNeverPassTheirResponsesOn(t *testing.T) {
 	withAndWithoutTLS(t, echoPlayer, func(t *testing.T, s *poolServer) {
 		var callers sync.WaitGroup
 		for caller := range 8 {
-			callers.Add(1)
-			go func() {
-				defer callers.Done()
+			callers.Go(func() {
 				for call := range 100 {
 					// Every other call is cancelled at some point of its exchange.
 					limit := time.Minute
@@ -124,7 +122,7 @@ func TestCancelledCallsNeverPassTheirResponsesOn(t *testing.T) {
 						t.Errorf("the call for %s returned %q and %v", id, player.ID, err)
 					}
 				}
-			}()
+			})
 		}
 		callers.Wait()
 	})

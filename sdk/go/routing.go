@@ -36,7 +36,7 @@ type route struct{ node, leader, first, last uint64 }
 // parseRoute fails if the header is empty or malformed. It ignores unknown fields.
 func parseRoute(header string) (parsed route, ok bool) {
 	var nodeText, leaderText, tokens string
-	for _, field := range strings.Split(header, ";") {
+	for field := range strings.SplitSeq(header, ";") {
 		name, value, found := strings.Cut(strings.TrimSpace(field), "=")
 		switch {
 		case !found:

@@ -268,15 +268,13 @@ func TestLoadBalancersCauseNoExtraRequests(t *testing.T) {
 	c := connectAll(serve(t, anyNode), serve(t, anyNode))
 	var workers sync.WaitGroup
 	for range 4 {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			for range 10 {
 				if err := increment(ctx, c); err != nil {
 					t.Error(err)
 				}
 			}
-		}()
+		})
 	}
 	workers.Wait()
 	equal(t, requests.Load(), 40)

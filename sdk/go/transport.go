@@ -282,8 +282,8 @@ func networkError(err error) *Error {
 	if hint := tlsHint(err); hint != "" {
 		return &Error{Code: CodeUnavailable, Message: err.Error() + "; " + hint, Retryable: true, cause: err}
 	}
-	var op *net.OpError
-	unsent := errors.As(err, &op) && op.Op == "dial"
+	op, ok := errors.AsType[*net.OpError](err)
+	unsent := ok && op.Op == "dial"
 	return &Error{Code: CodeUnavailable, Message: err.Error(), Retryable: true, cause: err, ambiguous: !unsent}
 }
 

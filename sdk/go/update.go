@@ -98,8 +98,8 @@ func (c *Client) UpdateSelected(
 
 		tx.managed = false
 		_, err = tx.Commit(ctx)
-		var rejected *RejectedError
-		if !errors.As(err, &rejected) || rejected.Write < 0 {
+		rejected, ok := errors.AsType[*RejectedError](err)
+		if !ok || rejected.Write < 0 {
 			return err
 		}
 		if rejected.Write >= checks || rejected.Code != CodePreconditionFailed {
@@ -116,9 +116,9 @@ func (c *Client) readForUpdate(
 	ctx context.Context, playerIDs []string, selection []ReadOption, hasLimit bool,
 ) (players []Player, isSnapshot bool, err error) {
 	players, err = c.GetMany(ctx, playerIDs, selection...)
-	var tooLarge *Error
+	tooLarge, ok := errors.AsType[*Error](err)
 	// The error has no code of its own.
-	if !errors.As(err, &tooLarge) || !strings.Contains(tooLarge.Message, "the response limit is") {
+	if !ok || !strings.Contains(tooLarge.Message, "the response limit is") {
 		return players, true, err
 	}
 

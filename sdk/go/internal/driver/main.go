@@ -113,8 +113,8 @@ func main() {
 
 func describe(err error) object {
 	out := object{"code": galoo.CodeOf(err), "message": err.Error()}
-	var rejected *galoo.RejectedError
-	if !errors.As(err, &rejected) {
+	rejected, ok := errors.AsType[*galoo.RejectedError](err)
+	if !ok {
 		return out
 	}
 	if rejected.Write >= 0 {

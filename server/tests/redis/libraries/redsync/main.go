@@ -41,7 +41,7 @@ func main() {
 	name := os.Args[2] + ":lock"
 	gold := os.Args[2] + ":gold"
 	var clients []*redis.Client
-	for _, address := range strings.Split(os.Args[1], ",") {
+	for address := range strings.SplitSeq(os.Args[1], ",") {
 		clients = append(clients, redis.NewClient(&redis.Options{Addr: address}))
 	}
 	mutex := func(node int, expiry time.Duration) *redsync.Mutex {
