@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/gocql/gocql"
+	gocql "github.com/apache/cassandra-gocql-driver/v2"
 
 	"galoo.example/loadgen/store"
 )
@@ -36,7 +36,7 @@ func (c cassandra) Close() { c.session.Close() }
 
 func (c cassandra) CreateSchema(ctx context.Context) error {
 	for _, statement := range cassandraSchema {
-		if err := c.session.Query(statement).WithContext(ctx).Exec(); err != nil {
+		if err := c.session.Query(statement).ExecContext(ctx); err != nil {
 			return err
 		}
 	}
@@ -56,13 +56,13 @@ func (c cassandra) Append(ctx context.Context, player string, events []store.Eve
 	const insert = "insert into bench.events (player, time_ms, id, type, properties) values (?, ?, ?, ?, ?)"
 	if len(events) == 1 {
 		e := events[0]
-		return markIdempotent(c.session.Query(insert, player, e.TimeMs, e.ID, e.Type, e.Properties).WithContext(ctx).Exec())
+		return markIdempotent(c.session.Query(insert, player, e.TimeMs, e.ID, e.Type, e.Properties).ExecContext(ctx))
 	}
-	batch := c.session.NewBatch(gocql.UnloggedBatch).WithContext(ctx)
+	batch := c.session.Batch(gocql.UnloggedBatch)
 	for _, e := range events {
 		batch.Query(insert, player, e.TimeMs, e.ID, e.Type, e.Properties)
 	}
-	return markIdempotent(c.session.ExecuteBatch(batch))
+	return markIdempotent(batch.ExecContext(ctx))
 }
 
 func (c cassandra) CreatePlayers(ctx context.Context, players []store.Player) error {
@@ -76,17 +76,17 @@ func (c cassandra) CreatePlayers(ctx context.Context, players []store.Player) er
 
 func (c cassandra) WriteCell(ctx context.Context, player, value string) error {
 	const insert = "insert into bench.cells (player, value) values (?, ?)"
-	return markIdempotent(c.session.Query(insert, player, value).WithContext(ctx).Exec())
+	return markIdempotent(c.session.Query(insert, player, value).ExecContext(ctx))
 }
 
 func (c cassandra) ReadCell(ctx context.Context, player string) (value string, err error) {
-	err = c.session.Query("select value from bench.cells where player = ?", player).WithContext(ctx).Scan(&value)
+	err = c.session.Query("select value from bench.cells where player = ?", player).ScanContext(ctx, &value)
 	return value, err
 }
 
 func (c cassandra) events(ctx context.Context, condition string, arguments ...any) ([]store.Event, error) {
 	query := "select time_ms, type, properties from bench.events where player = ? " + condition
-	rows := c.session.Query(query, arguments...).WithContext(ctx).Iter()
+	rows := c.session.Query(query, arguments...).IterContext(ctx)
 	var events []store.Event
 	var e store.Event
 	for rows.Scan(&e.TimeMs, &e.Type, &e.Properties) {

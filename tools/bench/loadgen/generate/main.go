@@ -43,7 +43,7 @@ func generate() error {
 		name := strings.TrimSuffix(file.Path(), ".proto")
 		options = append(options, fmt.Sprintf("M%s=%s/galoopb/%spb", file.Path(), module, name))
 	}
-	request.Parameter = proto.String(strings.Join(options, ","))
+	request.Parameter = new(strings.Join(options, ","))
 	return errors.Join(runPlugin("protoc-gen-go", request), runPlugin("protoc-gen-go-grpc", request))
 }
 
