@@ -1,4 +1,6 @@
-cmake_minimum_required(VERSION 3.16)
+# Games build this library with the toolchains of their engines and platforms, which lag behind. That sets the lowest
+# versions of CMake and C++.
+cmake_minimum_required(VERSION 3.16...4.4)
 
 # A package has its version in a file. A checkout has that of the Cargo workspace.
 if(EXISTS "${CMAKE_CURRENT_SOURCE_DIR}/version.txt")
@@ -48,7 +50,9 @@ add_library(galoo STATIC
   src/text.cpp
   src/token_issuer.cpp)
 add_library(galoo::galoo ALIAS galoo)
-set_target_properties(galoo PROPERTIES POSITION_INDEPENDENT_CODE ON CXX_VISIBILITY_PRESET hidden)
+# In a C++20 project, the scan for modules would need a tool that some toolchains lack.
+set_target_properties(galoo PROPERTIES POSITION_INDEPENDENT_CODE ON CXX_VISIBILITY_PRESET hidden
+  CXX_SCAN_FOR_MODULES OFF)
 target_compile_features(galoo PUBLIC cxx_std_17)
 target_include_directories(galoo PUBLIC
   "$<BUILD_INTERFACE:${CMAKE_CURRENT_SOURCE_DIR}/include>" "$<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}>")
