@@ -18,8 +18,9 @@ export CARGO_TERM_COLOR ?= never
 export GALOO_PYTHON ?= $(GALOO_CACHE)/venv/bin/python
 export GALOO_JDBC_JAR ?= $(GALOO_CACHE)/jars/postgresql.jar
 
-# .ci/setup installs Node.js and Go here if the system's are missing or too old.
-export PATH := $(GALOO_CACHE)/toolchains/node/bin:$(GALOO_CACHE)/toolchains/go/bin:$(PATH)
+# .ci/setup installs Node.js, Go, Java and CMake here if the system's are missing or too old.
+TOOLCHAINS := $(GALOO_CACHE)/toolchains
+export PATH := $(TOOLCHAINS)/node/bin:$(TOOLCHAINS)/go/bin:$(TOOLCHAINS)/java/bin:$(TOOLCHAINS)/cmake/bin:$(PATH)
 
 # For those who edit the code: rebuilds take a fraction of the time, and backtraces have line numbers. The first build
 # takes longer. Dependencies are compiled in the same way with and without it.

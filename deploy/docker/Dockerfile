@@ -1,6 +1,6 @@
 # Build in the root of the checkout: docker build -f deploy/docker/Dockerfile -t galoo:0.5.0 .
 # With --build-arg GALOO_COMMIT=$(git rev-parse --short=7 HEAD), `galoo --version` also prints the commit.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends clang libclang-dev \
     && rm -rf /var/lib/apt/lists/*

@@ -293,9 +293,16 @@ mod c {
         };
     }
 
-    // `open` is variadic. Its `mode` is passed like a fixed argument, and is read only when a file is created.
+    #[unsafe(no_mangle)]
+    unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+        let has_mode = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+        // SAFETY: the caller upholds the contract of the C function, which has a mode if it creates a file.
+        unsafe { open64(path, flags, if has_mode { rest.next_arg() } else { 0 }) }
+    }
+
+    // The other forms of `open` are variadic too. Their `mode` is passed like a fixed argument, and is read only when a
+    // file is created.
     functions! {
-        fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at(libc::AT_FDCWD, path, flags, mode);
         fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at(libc::AT_FDCWD, path, flags, mode);
         fn openat(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at(at, path, flags, mode);
         fn openat64(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int = open_at(at, path, flags, mode);

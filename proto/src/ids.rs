@@ -20,36 +20,44 @@ macro_rules! id {
 
 id!(
     /// The id of a game, which is a tenant and a namespace. Never reused. Displays as `g7`.
-    GameId, "g"
+    GameId,
+    "g"
 );
 id!(
     /// The id of a shard, which is a token range of one game replicated by a Raft group. Never reused. Displays as
     /// `s7`.
-    ShardId, "s"
+    ShardId,
+    "s"
 );
 id!(
     /// The id of a node, which is a server process with its data directory. Starts at 1. Displays as `n7`.
-    NodeId, "n"
+    NodeId,
+    "n"
 );
 id!(
     /// The node-local key prefix of a replica's data. Displays as `k7`.
-    Keyspace, "k"
+    Keyspace,
+    "k"
 );
 id!(
     /// The id of a chunk, which is a contiguous range of a shard's events. Starts at 1. Displays as `c7`.
-    ChunkId, "c"
+    ChunkId,
+    "c"
 );
 id!(
     /// The id of a segment file, local to a replica's keyspace. Starts at 1. Displays as `seg7`.
-    SegmentId, "seg"
+    SegmentId,
+    "seg"
 );
 id!(
     /// The id of a rollup. Never reused within a cluster. Displays as `r7`.
-    RollupId, "r"
+    RollupId,
+    "r"
 );
 id!(
     /// An event's sequence number. Each shard assigns them consecutively from 1. Displays as `#7`.
-    Seq, "#"
+    Seq,
+    "#"
 );
 
 /// The hash that determines a player's shard: xxh3-64 of the player id's bytes.

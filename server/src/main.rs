@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use galoo_workspace_hack as _;
+
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -60,7 +60,7 @@ impl Replica {
 
     /// Returns the lease, if this replica is a leader with a valid lease and has committed an entry in its term.
     pub(super) fn valid_lease(&self) -> Option<LeaseState> {
-        let raft = Some(&self.node.raft).filter(|_| self.is_acting_leader())?;
+        let raft = self.is_acting_leader().then_some(&self.node.raft)?;
         let term = raft.term;
         let committed = raft.raft_log.committed.min(self.holds.visible_max());
         let end = self.lease.end(term, raft.id, self.members());

@@ -28,7 +28,6 @@ use tokio_rustls::{
     rustls::{
         ClientConfig, Error, RootCertStore, ServerConfig, ServerConnection,
         client::{WebPkiServerVerifier, danger::ServerCertVerifier, verify_server_name},
-        crypto::ring,
         pki_types::{CertificateDer, ServerName, UnixTime},
         server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
     },
@@ -43,7 +42,7 @@ pub use self::{
     inspect::CertificateInfo,
     issue::{Authority, CERTIFICATE_DAYS_MAX, IssueError},
 };
-use crate::tls::{FileStamp, TlsError, stamp};
+use crate::tls::{FileStamp, TlsError, stamp, tls_provider};
 
 /// The DNS name in every node certificate.
 pub const NODE_NAME: &str = "galoo-node";
@@ -185,7 +184,7 @@ fn load(dir: &Path) -> Result<Configs, TlsError> {
         roots.add(root.clone()).map_err(|error| TlsError::new(&ca, error))?;
     }
     let roots = Arc::new(roots);
-    let provider = Arc::new(ring::default_provider());
+    let provider = tls_provider();
     let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let clients = clients.allow_unauthenticated().build().map_err(|error| TlsError::new(&ca, error))?;
     let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());

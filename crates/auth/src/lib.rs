@@ -21,7 +21,7 @@ pub use crate::{
     },
     player_tokens::{SIGNATURE_DIGITS, SignedClaims, generate_signing_secret, sign_claims},
     scram::{Exchange, InvalidVerifier, MECHANISM, PasswordDigest, Verifier},
-    tls::{Tls, TlsError},
+    tls::{Tls, TlsError, tls_provider},
     users::{USER_NAME_BYTES_MAX, check_user_name},
 };
 

@@ -12,7 +12,10 @@ use std::{
 
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{ServerConfig, crypto::ring},
+    rustls::{
+        ServerConfig,
+        crypto::{CryptoProvider, ring},
+    },
 };
 
 use crate::certificates::inspect::{read_chain, read_key};
@@ -87,10 +90,16 @@ fn written(certificate: &Path, key: &Path) -> [FileStamp; 2] {
     [certificate, key].map(stamp)
 }
 
+/// Returns the cryptography of TLS connections. It has no post-quantum key exchange.
+#[expect(deprecated, reason = "tonic, pgwire and rcgen are built with ring too")]
+pub fn tls_provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 fn load(certificate: &Path, key: &Path) -> Result<TlsAcceptor, TlsError> {
     let chain = read_chain(certificate)?;
     let secret = read_key(key)?;
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = ServerConfig::builder_with_provider(tls_provider());
     let config = config.with_safe_default_protocol_versions().map(|config| config.with_no_client_auth());
     let config = config.and_then(|config| config.with_single_cert(chain, secret));
     Ok(TlsAcceptor::from(Arc::new(config.map_err(|error| TlsError::new(certificate, error))?)))

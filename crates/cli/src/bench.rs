@@ -96,7 +96,7 @@ async fn append(args: AppendArgs) -> Result<Report, Failure> {
     let report = closed_loop(args.load, move |worker, number| {
         let client = clients[worker % clients.len()].clone();
         let events = (0..batch).map(|index| event(worker, number * batch + index, bytes)).collect();
-        let producer = Some(producers[worker].stamp(number, number)).filter(|_| is_numbered);
+        let producer = is_numbered.then(|| producers[worker].stamp(number, number));
         let request = AppendRequest { game: game.clone(), producer, events };
         async move {
             client.append(request).await?;

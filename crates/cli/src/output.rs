@@ -34,7 +34,7 @@ pub fn stderr_line(text: impl Display) {
 /// Prints a table with aligned columns and escaped control characters. Fails like [`line()`].
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Result<(), Failure> {
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_header(header.iter().map(|name| escape::terminal(name)));
+    table.load_style(NOTHING).set_header(header.iter().map(|name| escape::terminal(name)));
     rows.into_iter().for_each(|row| {
         table.add_row(row.iter().map(|cell| escape::terminal(cell)));
     });

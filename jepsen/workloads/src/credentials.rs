@@ -41,6 +41,7 @@ impl Credentials {
     pub(crate) async fn sql(&self, address: &str, game: &str) -> Result<tokio_postgres::Client> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&self.ca_pem).flatten());
+        #[expect(deprecated, reason = "the server uses ring too")]
         let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

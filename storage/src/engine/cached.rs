@@ -66,9 +66,9 @@ impl Lookup<'_> {
     }
 
     fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
-        let rows: SmallVec<[_; 4]> = keys.iter().map(|key| self.cache.locate(family, key)).collect();
+        let rows: SmallVec<_, 4> = keys.iter().map(|key| self.cache.locate(family, key)).collect();
         let mut values = vec![None; keys.len()];
-        let mut missing = SmallVec::<[usize; 4]>::new();
+        let mut missing = SmallVec::<usize, 4>::new();
         for (index, row) in rows.iter().enumerate() {
             match row.as_ref().and_then(|row| self.cache.get(row, self.at)) {
                 Some(value) => values[index] = value,

@@ -133,7 +133,7 @@ fn is_torn(bytes: &[u8], at: usize) -> bool {
     let is_lost = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
     let last = &bytes[at..];
     let Some((begun, others)) = last.split_at_checked(SECTOR_BYTES - at % SECTOR_BYTES) else { return is_lost(last) };
-    let has_lost = is_lost(begun) || others.chunks_exact(SECTOR_BYTES).any(is_lost);
+    let has_lost = is_lost(begun) || others.as_chunks::<SECTOR_BYTES>().0.iter().any(|sector| is_lost(sector));
     is_lost(last) || last.len() <= WRITE_BYTES_MAX && has_lost
 }
 

@@ -265,9 +265,7 @@ mod tests {
     fn lists_keep_the_newest_elements_and_sets_deduplicate() {
         let append = |value: &str, element, elements_max| {
             let change = mutation(Change::Append(ListAppend { value: Some(element), elements_max }));
-            changed(Some(json_of(value)).filter(|_| !value.is_empty()).as_ref(), &change, 12)
-                .expect("fits")
-                .expect("a list")
+            changed((!value.is_empty()).then(|| json_of(value)).as_ref(), &change, 12).expect("fits").expect("a list")
         };
         assert_eq!(append("", text("a"), 0), json_of(r#"["a"]"#));
         assert_eq!(append(r#"["a", 2]"#, json_of(r#"{"b":[1.5]}"#), 2), json_of(r#"[2,{"b":[1.5]}]"#));

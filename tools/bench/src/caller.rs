@@ -93,6 +93,7 @@ impl Session {
         ensure!(socket.read_u8().await? == b'S', "PostgreSQL does not accept TLS");
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem).flatten());
+        #[expect(deprecated, reason = "the server uses ring too")]
         let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

@@ -114,7 +114,7 @@ impl Cluster {
     /// Allocates paths and ports for `count` nodes without starting them.
     pub fn new(galoo: Galoo, dir: &Path, count: usize) -> Result<Self> {
         let addresses = free_addresses(3 * count)?;
-        let nodes = addresses.chunks_exact(3).enumerate().map(|(index, addresses)| on(dir, index, addresses));
+        let nodes = addresses.as_chunks::<3>().0.iter().enumerate().map(|(index, addresses)| on(dir, index, addresses));
         let running = (0..count).map(|_| None).collect();
         Ok(Self {
             galoo,

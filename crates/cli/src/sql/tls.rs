@@ -17,7 +17,6 @@ use tokio_rustls::{
     TlsConnector, client,
     rustls::{
         ClientConfig, RootCertStore,
-        crypto::ring,
         pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     },
 };
@@ -36,7 +35,7 @@ impl Connector {
     pub(super) fn new(ca_pem: &[u8], name: Option<&str>, login: Option<&Login>) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem).flatten());
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(galoo_auth::tls_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
         let config = match login {

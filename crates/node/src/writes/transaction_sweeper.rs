@@ -47,7 +47,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
 async fn sweep_rounds(node: &Arc<Components>) {
     let mut scheduler = node.local.new_scheduler(ROUND);
     let mut seen: HashMap<ShardId, Vec<Lock>> = HashMap::new();
-    for round in 0u64.. {
+    for round in 0..u64::MAX {
         tokio::time::sleep(ROUND).await;
         let (earlier, mut games) = (std::mem::take(&mut seen), BTreeMap::<u64, GameWork>::new());
         for (shard, _) in node.local.take_due_shards(&mut scheduler) {

@@ -149,7 +149,7 @@ pub(super) struct Row<'a> {
 /// A write in progress. It must be passed to [`RowCache::end_write`].
 pub(super) struct Write {
     began: Tick,
-    guards: SmallVec<[usize; 8]>,
+    guards: SmallVec<usize, 8>,
     /// The stripe, hash and guard of each entry that the write has hidden.
     hidden: Vec<(usize, u64, usize)>,
     /// A range delete may remove a row that the same batch has put.

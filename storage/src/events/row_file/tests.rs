@@ -218,6 +218,6 @@ fn the_oldest_files_are_evicted_first() {
     let written = [1, 2, 3].map(|seq| write(&files, seq..=seq, EVERYTHING, &[(Token(1), event("a", 1, seq, ""))]));
     assert_eq!(files.evict(files.bytes()), 0);
     assert_eq!(files.evict(written[2].bytes() + 1), 2);
-    assert_eq!((seqs_of(&files), files.evicted_seq(KEYSPACE)), (vec![3..=3], 2));
+    assert_eq!((seqs_of(&files), files.evicted_seq(KEYSPACE)), (vec![RangeInclusive::new(3, 3)], 2));
     assert_eq!(written.map(|file| file.path().exists()), [false, false, true]);
 }

@@ -238,7 +238,8 @@ mod tests {
         let ends = (1 << 63) + 5..=(1 << 63) + 9;
         // As signed integers, the minimum of 7, 2^63 - 1, 2^63 and 2^63 + 4 is 2^63, and the maximum is 2^63 - 1.
         assert_eq!(of(&[1..=6, high(0)..=i64::MAX, high(5)..=high(9)]), [1..=6, 6..=(1 << 63) + 5, ends]);
-        assert_eq!(of(&[high(0)..=i64::MAX]), [0..=u64::MAX]);
+        let (only, all) = (high(0)..=i64::MAX, 0..=u64::MAX);
+        assert_eq!(of(&[only]), [all]);
         assert_eq!(of(&[i64::MIN..=i64::MAX, i64::MIN..=i64::MAX, 7..=9]), [0..=7, 0..=7, 7..=9], "not known");
     }
 }

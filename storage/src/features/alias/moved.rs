@@ -211,7 +211,8 @@ impl View {
         Ok(match form {
             Form::Original if identity.moved_seq > 0 => {
                 let first_ignored = self.later_moves().and_then(|later| later.first_seqs.get(&Token::of(player).0));
-                vec![1..=first_ignored.map_or(identity.moved_seq, |first| first - 1)]
+                let moved = 1..=first_ignored.map_or(identity.moved_seq, |first| first - 1);
+                vec![moved]
             }
             Form::Copy if !identity.aliases.is_empty() || identity.has_former_aliases => {
                 self.links(player)?.iter().map(super::twins::Copies::seqs).collect()

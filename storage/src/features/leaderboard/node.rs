@@ -112,7 +112,7 @@ pub(super) struct Position {
 pub(super) fn position_in(row: &[u8], key: &[u8], is_root: bool) -> Result<Position> {
     let find = || {
         // Comparisons cost more than parsing, so they use a binary search.
-        let mut keys = SmallVec::<[&[u8]; COMPACT_KEYS_MAX]>::new();
+        let mut keys = SmallVec::<&[u8], COMPACT_KEYS_MAX>::new();
         let mut rest = row;
         while let Some(field) = rest.strip_prefix(&[KEY]) {
             rest = field;

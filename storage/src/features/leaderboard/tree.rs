@@ -98,7 +98,7 @@ impl ChangedNodes {
 type Path = Vec<(u64, usize)>;
 
 /// A copy of a separator.
-type Key = SmallVec<[u8; 64]>;
+type Key = SmallVec<u8, 64>;
 
 /// One insertion or removal.
 struct Edit<'a> {

@@ -53,7 +53,7 @@ pub(crate) struct Table {
 }
 
 struct ProducerEntry {
-    id: SmallVec<[u8; 40]>,
+    id: SmallVec<u8, 40>,
     /// `None` if the producer is unknown to the shard or has been evicted.
     producer: Option<record::Producer>,
     is_changed: bool,
@@ -87,7 +87,7 @@ impl Table {
     fn add(&mut self, id: &str, row: Option<&[u8]>) -> Result<ProducerSlot> {
         let producer = row.map(record::Producer::decode).transpose().map_err(|error| Error::row("producer", error))?;
         let slot = u32::try_from(self.entries.len()).expect("the size of an apply batch is limited");
-        self.entries.push(ProducerEntry { id: SmallVec::from_slice(id.as_bytes()), producer, is_changed: false });
+        self.entries.push(ProducerEntry { id: SmallVec::from(id.as_bytes()), producer, is_changed: false });
         let hash = |slot: &u32| self.hasher.hash_one(&*self.entries[*slot as usize].id);
         self.slots.insert_unique(hash(&slot), slot, hash);
         Ok(ProducerSlot(slot as usize))

@@ -21,7 +21,7 @@ impl Placement {
     /// Such a leader rejects writes or is out of reach for some nodes. The node acts itself, because the balancer polls
     /// rarely and may be on the wrong side of the link. The balancer also does not place the meta group's leader.
     pub(crate) async fn yield_leaderships(self: Arc<Self>) {
-        for attempt in 0usize.. {
+        for attempt in 0..usize::MAX {
             tokio::time::sleep(YIELD_INTERVAL).await;
             let own = self.local.own_health();
             let groups: Vec<GroupId> = match own.disk_low || !own.lost_links.is_empty() {

@@ -30,7 +30,7 @@ const TRIM_STEPS_MAX: usize = 256;
 /// Runs until `stopped` becomes true.
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let trim_loop = async {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             if let Err(failure) = node.catalog.announce_broker().await {
                 debug!(%failure, "cannot announce the Kafka listener yet");
             }

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 
 use super::sample;
 use crate::{reply::Error, store::Collection};

@@ -1,7 +1,7 @@
 //! Chooses random elements for `HRANDFIELD`, `SRANDMEMBER`, `SPOP` and `ZRANDMEMBER`. All are equally likely.
 
 use bytes::Bytes;
-use rand::{Rng, seq::index};
+use rand::{RngExt, seq::index};
 
 use super::arguments::signed_count;
 use crate::{

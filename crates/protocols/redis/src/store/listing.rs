@@ -28,7 +28,7 @@ impl Context {
         let wanted = (self.database, pattern.clone());
         let Some(listed) = self.listings.get(&wanted).cloned() else {
             // The client sees the error only if no listing is requested.
-            self.missing_listing = Some(wanted).filter(|_| self.listings.len() < PATTERNS_MAX);
+            self.missing_listing = (self.listings.len() < PATTERNS_MAX).then_some(wanted);
             self.abort(TOO_MANY);
             return Err(TOO_MANY);
         };

@@ -93,7 +93,7 @@ impl Counter {
 
     fn update(&self, change: impl Fn(usize) -> usize) -> usize {
         let (Ok(before) | Err(before)) =
-            self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |total| Some(change(total)));
+            self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, |total| Some(change(total)));
         change(before)
     }
 }

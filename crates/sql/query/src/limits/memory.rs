@@ -66,7 +66,7 @@ impl MemoryPool for QueryMemoryPool {
         let has_much = reservation.consumer().can_spill() && reservation.size() > quarter / 2;
         let bytes_max = self.bytes_max - if has_much { quarter } else { 0 };
         let fits = |used: usize| used.checked_add(bytes).filter(|used| *used <= bytes_max);
-        let reserved = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).map_err(|used| {
+        let reserved = self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, fits).map_err(|used| {
             let consumer = reservation.consumer().name();
             DataFusionError::ResourcesExhausted(format!(
                 "{consumer} cannot allocate {bytes} bytes: the query uses {used} of {} bytes (query.memory_bytes_each)",

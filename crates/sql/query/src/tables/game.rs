@@ -294,7 +294,7 @@ impl SchemaProvider for GameTables {
         name: &'name str,
     ) -> BoxFuture<'future, Result<Option<TableType>>> {
         let kind = if self.find_view(name).is_some() { TableType::View } else { TableType::Base };
-        Box::pin(std::future::ready(Ok(Some(kind).filter(|_| self.table_exist(name)))))
+        Box::pin(std::future::ready(Ok(self.table_exist(name).then_some(kind))))
     }
 }
 

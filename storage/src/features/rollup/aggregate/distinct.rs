@@ -164,7 +164,7 @@ impl Distinct {
                 let least = registers.iter().copied().min().unwrap_or_default();
                 let above = |register: u8| (register - least).min(FAR);
                 out.extend_from_slice(&[1, least]);
-                out.extend(registers.chunks_exact(2).map(|two| above(two[0]) | above(two[1]) << 4));
+                out.extend(registers.as_chunks::<2>().0.iter().map(|two| above(two[0]) | above(two[1]) << 4));
                 let far = || (0u16..).zip(registers.iter()).filter(|(_, register)| above(**register) == FAR);
                 push_varint(out, far().count() as u64);
                 for (position, register) in far() {
@@ -183,8 +183,7 @@ impl Distinct {
                 let count = take_varint(&mut rest).filter(|count| *count <= EXACT_MAX as u64)?;
                 let (tokens, tail) = rest.split_at_checked(usize::try_from(count).ok()? * 8)?;
                 rest = tail;
-                let token = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
-                let tokens = tokens.chunks_exact(8).map(token).collect::<Option<Vec<_>>>()?;
+                let tokens: Vec<_> = tokens.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
                 tokens.is_sorted_by(|previous, next| previous < next).then_some(Self::Exact(tokens))?
             }
             1 => {
@@ -192,8 +191,8 @@ impl Distinct {
                 let (above, tail) = tail.split_first_chunk::<{ REGISTERS / 2 }>()?;
                 rest = tail;
                 let mut registers = [0; REGISTERS];
-                for (two, above) in registers.chunks_exact_mut(2).zip(above) {
-                    two.copy_from_slice(&[least.checked_add(above & FAR)?, least.checked_add(above >> 4)?]);
+                for (two, above) in registers.as_chunks_mut::<2>().0.iter_mut().zip(above) {
+                    *two = [least.checked_add(above & FAR)?, least.checked_add(above >> 4)?];
                 }
                 for _ in 0..take_varint(&mut rest)? {
                     let (other, tail) = rest.split_first_chunk::<3>()?;

@@ -21,7 +21,7 @@ const PAUSE_FACTOR: u32 = 1;
 /// Runs until it is cancelled.
 pub(super) async fn run(node: &Arc<Components>) {
     let mut worker = ThrottledWorker::new(node.local.throttle().clone(), PAUSE_FACTOR);
-    for round in 0_u64.. {
+    for round in 0..u64::MAX {
         let meta = node.local.meta();
         let checked = meta.topics().filter(|topic| is_checked(topic, round));
         let topics: HashMap<u64, Arc<Topic>> = checked.map(|topic| (topic.id, topic.clone())).collect();

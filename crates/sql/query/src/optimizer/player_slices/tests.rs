@@ -186,7 +186,7 @@ impl MemoryPool for RefusingPool {
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
         let is_refused = reservation.consumer().name() == FirstStage::NAME
-            && self.refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+            && self.refusals.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
         if is_refused { resources_err!("refused") } else { self.unbounded.try_grow(reservation, bytes) }
     }
 

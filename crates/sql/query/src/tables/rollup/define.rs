@@ -435,7 +435,7 @@ mod tests {
                     match step {
                         0 => world.append(vec![event("late", 9 * HOUR_MS, "buy", r#"{"price":7}"#)]),
                         1 => world.materialize(),
-                        2 => assert_eq!(world.end_rollups(), [Some(retained_from_ms).filter(|_| dropped_ms > 0)]),
+                        2 => assert_eq!(world.end_rollups(), [(dropped_ms > 0).then_some(retained_from_ms)]),
                         _ => {}
                     }
                 }
