@@ -9,8 +9,10 @@ pub use galoo_harness::{Cluster, Replica};
 /// Returns the directory of this program, or Cargo's profile directory for a test.
 fn program_dir() -> Result<PathBuf> {
     let program = std::env::current_exe().context("cannot locate this program")?;
-    let dir = program.ancestors().skip(1).find(|dir| !dir.ends_with("deps"));
-    Ok(dir.context("this program is in no directory")?.to_owned())
+    let dir = program.parent().context("this program is in no directory")?;
+    // A test is in PROFILE/build/PACKAGE/HASH/out.
+    let build = dir.ancestors().nth(3).filter(|build| build.ends_with("build") && dir.ends_with("out"));
+    Ok(build.and_then(Path::parent).unwrap_or(dir).to_owned())
 }
 
 /// Returns the binary under test: `GALOO_BIN` if set, otherwise the `galoo` that was built with this program.

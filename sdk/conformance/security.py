@@ -93,6 +93,9 @@ class Security(unittest.TestCase):
     def test_a_rate_limit_delays_calls_without_failing_them(self) -> None:
         key, limit = self.key("backend"), 100
         self.cluster.cli("key", "limit", key["id"], str(limit))
+        # A listing makes its node catch up, so that none of them misses the limit.
+        for node in self.cluster.nodes:
+            self.cluster.cli("key", "list", "--game", self.game, node=node)
         driver = self.driver(nodes=1, GALOO_API_KEY=key["key"])
         # A batch uses up the burst of one second and half a second more. The Rust SDK also finds the other nodes, each
         # of which has its own limit, so only the fourth batch must wait.

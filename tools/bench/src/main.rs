@@ -15,6 +15,8 @@ use std::{net::SocketAddr, time::Instant};
 
 use clap::Parser;
 use galoo_cli::load_loop::{Load, Report, closed_loop, connect};
+#[cfg(test)]
+use galoo_workspace_hack as _;
 use serde_json::json;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};

@@ -15,7 +15,10 @@ use axum::{
     Router,
     body::Body,
     extract::{ConnectInfo, Request},
-    http::{HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE},
+    http::{
+        HeaderValue, Method, StatusCode,
+        header::{CONNECTION, WWW_AUTHENTICATE},
+    },
     response::{IntoResponse, Response},
 };
 use futures::future::BoxFuture;
@@ -36,10 +39,12 @@ use tower::Service;
 
 use crate::{Context, PROTOCOL, body::compression, cors, error::ApiError, is_live_rollup, is_monitoring};
 
-/// The number of connections that get hyper's default read buffer of 408 KiB. Release 0.2.0 accepts as many, and their
-/// clients may rely on long headers.
+/// The number of connections that get a large read buffer. Release 0.2.0 accepts as many, and their clients may rely on
+/// long headers.
 const LARGE_BUFFERS_MAX: usize = 2_048;
-/// Maximum size of each further HTTP/1 connection's read buffer, and so of a request's line and headers.
+/// Maximum size of a large read buffer in HTTP/1, and so of a request's line and headers.
+const LARGE_BUFFER_BYTES_MAX: usize = 408 << 10;
+/// The same for each further connection.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Serves `routes` until `stopped` resolves and the requests in flight have ended.
@@ -56,7 +61,8 @@ pub(super) async fn serve(
             () = &mut stopped => break,
         };
         let has_large_buffer = stop.receiver_count() < LARGE_BUFFERS_MAX;
-        tokio::spawn(serve_connection(routes.clone(), context.clone(), socket, has_large_buffer, stop.subscribe()));
+        let head_bytes_max = if has_large_buffer { LARGE_BUFFER_BYTES_MAX } else { BUFFER_BYTES_MAX };
+        tokio::spawn(serve_connection(routes.clone(), context.clone(), socket, head_bytes_max, stop.subscribe()));
     }
     drop(listener);
     stop.send_replace(());
@@ -68,7 +74,7 @@ async fn serve_connection(
     routes: Router,
     context: Context,
     socket: Socket,
-    has_large_buffer: bool,
+    head_bytes_max: usize,
     mut stop: watch::Receiver<()>,
 ) {
     let client = Client::of(&socket);
@@ -81,14 +87,16 @@ async fn serve_connection(
         let context = context.clone();
         let connection = client.connection.clone();
         trace.scope(async move {
+            // One read can fill hyper's buffer beyond its limit, which applies only to an incomplete head.
+            if head_bytes(&request) > head_bytes_max {
+                return Ok((StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, [(CONNECTION, "close")]).into_response());
+            }
             let run = |request| account(&context, &connection, request, routes);
             Ok::<_, Infallible>(cors::apply(&context, request, run).await)
         })
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    if !has_large_buffer {
-        builder.http1().max_buf_size(BUFFER_BYTES_MAX);
-    }
+    builder.http1().max_buf_size(head_bytes_max);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     // An error only means that the client has gone or has sent no valid request.
     tokio::select! {
@@ -98,6 +106,12 @@ async fn serve_connection(
             let _ = connection.await;
         }
     }
+}
+
+/// Returns the size of a request's target and headers, without separators.
+fn head_bytes(request: &Request) -> usize {
+    let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    request.uri().path_and_query().map_or(0, |target| target.as_str().len()) + headers.sum::<usize>()
 }
 
 /// The connection on which a request arrived.
