@@ -39,6 +39,9 @@ function poolOf(fetch, { origin }) {
     // `tlsFetch` itself refuses a plaintext address.
     if (fetch !== runtime.fetch)
         return isSecure ? tlsPools.get(fetch) : undefined;
+    // Before undici 8 the dispatcher has another key, so the pool could bypass a proxy.
+    if (Number.parseInt(process.versions?.undici ?? "0") < 8)
+        return undefined;
     // Node.js creates the dispatcher at the first use of `fetch`, or at its start if it uses the proxy variables.
     const dispatcher = runtime[GLOBAL_DISPATCHER];
     if (dispatcher && !isDefault(dispatcher, isPlainAgent))

@@ -40,7 +40,7 @@ export interface Connection {
 export const tlsPools = new WeakMap<Fetch, Pool>();
 
 const runtime = globalThis as {
-  readonly process?: Partial<Pick<NodeJS.Process, "getBuiltinModule" | "env">>;
+  readonly process?: Partial<Pick<NodeJS.Process, "getBuiltinModule" | "env" | "versions">>;
   readonly fetch?: Fetch;
   readonly [GLOBAL_DISPATCHER]?: object;
 };
@@ -73,6 +73,8 @@ function poolOf(fetch: Fetch, { origin }: HttpRequest): Pool | undefined {
   // `tlsFetch` itself refuses a plaintext address.
   if (fetch !== runtime.fetch) return isSecure ? tlsPools.get(fetch) : undefined;
 
+  // Before undici 8 the dispatcher has another key, so the pool could bypass a proxy.
+  if (Number.parseInt(process.versions?.undici ?? "0") < 8) return undefined;
   // Node.js creates the dispatcher at the first use of `fetch`, or at its start if it uses the proxy variables.
   const dispatcher = runtime[GLOBAL_DISPATCHER];
   if (dispatcher && !isDefault(dispatcher, isPlainAgent)) return undefined;

@@ -345,6 +345,15 @@ test("the pool replaces the default dispatcher, but not an Agent with options", 
   assert.deepEqual(usedFetch(server), [false, false, true]);
 });
 
+test("a runtime whose dispatcher has another key sends every call through fetch", async (t) => {
+  const server = await mock(t, echo);
+  const body = `
+    Object.defineProperty(process.versions, "undici", { value: "7.0.0" });
+    await game.get("ann");`;
+  await run(program(server, body));
+  assert.deepEqual(usedFetch(server), [true]);
+});
+
 test("a tracer of fetch sees every call", async (t) => {
   const server = await mock(t, echo);
   const tracer = t.mock.fn();
