@@ -1,7 +1,7 @@
 """The scenarios of a game client in a browser: several tabs, and the lifecycle of a page."""
 
 from game_fixture import Command, GameTest, Json
-from game_scenarios import DAY_MS, NEVER_MS, anonymous_id, login, noisy_events, record, sleep
+from game_scenarios import DAY_MS, NEVER_MS, anonymous_id, login, noisy_events, now_ms, record, sleep
 
 
 def select_tab(index: int) -> Json:
@@ -31,11 +31,23 @@ class Browser(GameTest):
         types = ["login", *["written"] * 5, *["buffered"] * 2, "farewell", "pause"]
         run.wait(lambda: sorted(name for _, name in self.history()) == sorted(types), "the events of the closed tab")
 
-    def test_a_visit_after_the_event_id_window_does_not_repeat_a_closing_request(self) -> None:
+    def test_a_later_visit_repeats_a_closing_request_and_its_events_are_stored_once(self) -> None:
         later = {"op": "new_tab", "skew_ms": 2 * DAY_MS}
         self.play("flush", "drain", record("last"), "close_tab", later, "flush", "drain", send_interval_ms=NEVER_MS)
         sent = [event["event_type"] for exchange in self.relay.exchanges for event in exchange.events]
-        self.assertEqual([sent.count("last"), len(self.events("last"))], [1, 1])
+        self.assertEqual([sent.count("last"), len(self.events("last"))], [2, 1])
+
+    def test_a_failed_closing_request_is_repeated_after_the_event_id_window(self) -> None:
+        later = {"op": "new_tab", "skew_ms": 40 * DAY_MS}
+        script: list[Command] = ["flush", "drain", sleep(3000), record("last"), "close_tab", later, "flush", "drain"]
+        run = self.start(*script, send_interval_ms=NEVER_MS)
+        run.wait(lambda: self.events("login"), "the first delivery")
+        # Only the later visit reaches the node.
+        self.relay.sent_at_ms_min = now_ms() + DAY_MS
+        run.results()
+
+        attempts = [sent for sent in self.relay.exchanges if any(e["event_type"] == "last" for e in sent.events)]
+        self.assertEqual([{attempt.status for attempt in attempts}, len(self.events("last"))], [{0, 200}, 1])
 
     def test_a_failed_closing_request_is_repeated_by_the_next_visit(self) -> None:
         script: list[Command] = ["flush", "drain", sleep(3000), record("last"), "close_tab", "new_tab"]

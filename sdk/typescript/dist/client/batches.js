@@ -1,9 +1,7 @@
 /** Divides queued events into batches that a proxy accepts. This file does no I/O. */
 import { byteLength } from "./options.js";
-/** The node's default event id window, less an hour for the errors of clocks. */
-const REPEAT_MS_MAX = 23 * 3_600_000;
 /** A batch without events, whose response shows that the node can be reached, and its time. */
-export const PROBE = { body: "\n", bytes: 1, events: 0, lines: 0 };
+export const PROBE = { body: "\n", bytes: 1, events: 0 };
 /** Splits NDJSON into lines without their line feeds. */
 export function linesOf(text) {
     return text.split("\n").slice(0, -1);
@@ -12,27 +10,20 @@ export function eventIdOf(line) {
     // The event's own member precedes its properties.
     return /,"event_id":"([^"]*)"/.exec(line)?.[1] ?? "";
 }
-/**
- * Returns the first events that fit in `bytesMax`, but at least one. After a jump of the clock, it returns a probe.
- *
- * It omits the events that a closing page has sent, once the node's deduplication window for them has ended.
- */
-export function nextBatch(lines, bytesMax, clock, handoffs = []) {
-    const nowMs = clock.now();
+/** Returns the first events that fit in `bytesMax`, but at least one. After a jump of the clock, it returns a probe. */
+export function nextBatch(lines, bytesMax, clock) {
+    // Only a reading of the clock detects a jump.
+    clock.now();
     if (clock.jumps.needsNodeTime)
         return PROBE;
-    const omitted = new Set(handoffs.flatMap(({ atMs, eventIds }) => (nowMs - atMs > REPEAT_MS_MAX ? eventIds : [])));
-    const batch = { body: "", bytes: 0, events: 0, lines: 0 };
+    const batch = { body: "", bytes: 0, events: 0 };
     for (const line of lines) {
-        if (omitted.size === 0 || !omitted.has(eventIdOf(line))) {
-            const bytes = byteLength(line) + 1;
-            if (batch.events > 0 && batch.bytes + bytes > bytesMax)
-                break;
-            batch.body += `${clock.jumps.correct(line)}\n`;
-            batch.bytes += bytes;
-            batch.events += 1;
-        }
-        batch.lines += 1;
+        const bytes = byteLength(line) + 1;
+        if (batch.events > 0 && batch.bytes + bytes > bytesMax)
+            break;
+        batch.body += `${clock.jumps.correct(line)}\n`;
+        batch.bytes += bytes;
+        batch.events += 1;
     }
     return batch;
 }

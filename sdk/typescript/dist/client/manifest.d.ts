@@ -27,11 +27,6 @@ export interface Segment {
     /** A tab has taken the segment for sending, so it must not grow. */
     isSealed: boolean;
 }
-/** Events that a closing page has sent without learning the outcome. They stay in their segments. */
-export interface Handoff {
-    readonly atMs: number;
-    readonly eventIds: readonly string[];
-}
 /** Version 1 of the stored state. The version is in the name of the database. */
 export interface Manifest {
     identity: Identity;
@@ -43,8 +38,8 @@ export interface Manifest {
     /** Oldest first, like the segments. */
     merges: Merge[];
     segments: Segment[];
-    /** Oldest first. They end when the queue is empty. */
-    handoffs?: Handoff[];
+    /** Written only by release 0.4.0, which omits the events listed here from its batches. Every write deletes it. */
+    handoffs?: unknown;
     /** The number of changes that have been applied for each of the latest writers. */
     applied: [writer: string, changes: number][];
 }
@@ -56,6 +51,7 @@ export interface EventChange {
     readonly line: string;
     readonly bytes: number;
 }
+/** A page of release 0.4.0 may also have left the kind "handoff", which has no effect. */
 export type Change = EventChange | {
     readonly kind: "login";
     readonly anonymousId: string;
@@ -65,9 +61,6 @@ export type Change = EventChange | {
     readonly anonymousId: string;
 } | {
     readonly kind: "opt_out" | "token";
-} | {
-    readonly kind: "handoff";
-    readonly handoff: Handoff;
 } | {
     readonly kind: "offset";
     readonly offsetMs: number;

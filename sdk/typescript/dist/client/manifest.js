@@ -8,7 +8,6 @@ import { randomKey } from "../retry.js";
 export const ANONYMOUS_PREFIX = "device-";
 const SEGMENT_BYTES_MAX = 64 << 10;
 const MERGES_MAX = 16;
-const HANDOFFS_MAX = 16;
 /** A tab's number is needed only until its last changes have been removed from `localStorage`. */
 const WRITERS_MAX = 32;
 export function newAnonymousId() {
@@ -30,6 +29,7 @@ export function identityAfter(identity, change) {
 }
 /** Applies the changes that have not been applied before. Returns each added chunk with the id of its segment. */
 export function applyChanges(manifest, chunks, list) {
+    delete manifest.handoffs;
     const { writer, first, changes } = list;
     const applied = manifest.applied.find(([name]) => name === writer)?.[1] ?? 0;
     if (applied >= first + changes.length)
@@ -45,7 +45,6 @@ export function applyChanges(manifest, chunks, list) {
             manifest.merges = [];
             delete manifest.unusedId;
             delete manifest.hasTokens;
-            delete manifest.handoffs;
             added.clear();
         }
         else if (change.kind === "event") {
@@ -67,9 +66,6 @@ export function applyChanges(manifest, chunks, list) {
         else if (change.kind === "logout" || change.kind === "opt_in") {
             if (change.anonymousId === manifest.identity.anonymousId)
                 manifest.unusedId = change.anonymousId;
-        }
-        else if (change.kind === "handoff") {
-            manifest.handoffs = [...(manifest.handoffs ?? []), change.handoff].slice(-HANDOFFS_MAX);
         }
         else if (change.kind === "token") {
             manifest.hasTokens = true;

@@ -1,23 +1,17 @@
 /** Divides queued events into batches that a proxy accepts. This file does no I/O. */
 
 import type { Clock } from "./clock.js";
-import type { Handoff } from "./manifest.js";
 import { byteLength } from "./options.js";
-
-/** The node's default event id window, less an hour for the errors of clocks. */
-const REPEAT_MS_MAX = 23 * 3_600_000;
 
 /** The first events of a list, as NDJSON. */
 export interface Batch {
   readonly body: string;
   readonly bytes: number;
   readonly events: number;
-  /** The number of the list's lines that the batch settles, including those that it omits. */
-  readonly lines: number;
 }
 
 /** A batch without events, whose response shows that the node can be reached, and its time. */
-export const PROBE: Batch = { body: "\n", bytes: 1, events: 0, lines: 0 };
+export const PROBE: Batch = { body: "\n", bytes: 1, events: 0 };
 
 /** Splits NDJSON into lines without their line feeds. */
 export function linesOf(text: string): string[] {
@@ -29,26 +23,19 @@ export function eventIdOf(line: string): string {
   return /,"event_id":"([^"]*)"/.exec(line)?.[1] ?? "";
 }
 
-/**
- * Returns the first events that fit in `bytesMax`, but at least one. After a jump of the clock, it returns a probe.
- *
- * It omits the events that a closing page has sent, once the node's deduplication window for them has ended.
- */
-export function nextBatch(lines: string[], bytesMax: number, clock: Clock, handoffs: readonly Handoff[] = []): Batch {
-  const nowMs = clock.now();
+/** Returns the first events that fit in `bytesMax`, but at least one. After a jump of the clock, it returns a probe. */
+export function nextBatch(lines: string[], bytesMax: number, clock: Clock): Batch {
+  // Only a reading of the clock detects a jump.
+  clock.now();
   if (clock.jumps.needsNodeTime) return PROBE;
-  const omitted = new Set(handoffs.flatMap(({ atMs, eventIds }) => (nowMs - atMs > REPEAT_MS_MAX ? eventIds : [])));
 
-  const batch = { body: "", bytes: 0, events: 0, lines: 0 };
+  const batch = { body: "", bytes: 0, events: 0 };
   for (const line of lines) {
-    if (omitted.size === 0 || !omitted.has(eventIdOf(line))) {
-      const bytes = byteLength(line) + 1;
-      if (batch.events > 0 && batch.bytes + bytes > bytesMax) break;
-      batch.body += `${clock.jumps.correct(line)}\n`;
-      batch.bytes += bytes;
-      batch.events += 1;
-    }
-    batch.lines += 1;
+    const bytes = byteLength(line) + 1;
+    if (batch.events > 0 && batch.bytes + bytes > bytesMax) break;
+    batch.body += `${clock.jumps.correct(line)}\n`;
+    batch.bytes += bytes;
+    batch.events += 1;
   }
   return batch;
 }

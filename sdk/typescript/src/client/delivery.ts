@@ -185,9 +185,9 @@ export class Delivery {
     if (!job) return false;
 
     const lines = "segment" in job ? await this.#undeliveredLines(job.segment) : [];
-    const batch = nextBatch(lines, this.#batchBytesMax, this.#clock, this.#queue.manifest.handoffs);
+    const batch = nextBatch(lines, this.#batchBytesMax, this.#clock);
     if (!this.#maySend()) return false;
-    // Another tab has dropped the segment since the transaction, or a closing page has sent all of its events.
+    // Another tab has dropped the segment since the transaction.
     if ("segment" in job && batch.body === "") return this.#remove(job).then(() => true);
 
     let outcome = await send(this.#requestOf(job, batch), this.#clock, controller);
@@ -206,8 +206,8 @@ export class Delivery {
       this.#isFailing = false;
       this.#unanswered = 0;
       this.#backoffMs = BACKOFF_MS_MIN;
-      const isPartial = batch.lines < lines.length;
-      if (isPartial) this.#progress.lines += batch.lines;
+      const isPartial = batch.events < lines.length;
+      if (isPartial) this.#progress.lines += batch.events;
       // Only the tab that removes a job reports its rejection.
       const isFirst = isPartial || (await this.#remove(job));
       if (isFirst && outcome.reason !== undefined) this.#settings.report("rejected", outcome.reason, outcome.rejected);
@@ -230,28 +230,26 @@ export class Delivery {
   }
 
   /**
-   * Sends the events that a closing page has in memory, because the player may never return. They also stay in the
-   * queue, with a note of this attempt.
+   * Sends the events that a closing page has in memory, because the player may never return.
+   *
+   * The page cannot learn the outcome, so the events stay in the queue until a later request is acknowledged, however
+   * late that is. The node drops the duplicates by their ids.
    */
   #handOff(): void {
-    // A visit after the event id window takes the attempt for a success, so it is made only if that is likely.
-    if (this.#isFailing || this.#isStopped || !navigator.onLine) return;
-    const eventIds: string[] = [];
+    if (this.#isStopped || !navigator.onLine) return;
     for (const [id, text] of this.#queue.recentEvents()) {
       const credential = this.#tokenFor(id)?.text ?? (this.#permitsKey(id) ? this.#settings.ingestKey : undefined);
       const lines = linesOf(text).filter((line) => !this.#handedOff.eventIds.has(eventIdOf(line)));
       while (credential !== undefined && lines.length > 0) {
         const freeBytes = KEEPALIVE_BYTES_MAX - this.#handedOff.bytes;
         const bytesMax = Math.min(freeBytes, this.#batchBytesMax);
-        const batch = nextBatch(lines, bytesMax, this.#clock, this.#queue.manifest.handoffs);
+        const batch = nextBatch(lines, bytesMax, this.#clock);
         if (batch.events === 0 || batch.bytes > freeBytes) break;
         sendAndForget(this.#batchRequest(credential, batch), this.#clock.now());
         this.#handedOff.bytes += batch.bytes;
-        eventIds.push(...lines.splice(0, batch.lines).map(eventIdOf));
+        for (const line of lines.splice(0, batch.events)) this.#handedOff.eventIds.add(eventIdOf(line));
       }
     }
-    for (const eventId of eventIds) this.#handedOff.eventIds.add(eventId);
-    if (eventIds.length > 0) this.#queue.add({ kind: "handoff", handoff: { atMs: this.#clock.now(), eventIds } });
   }
 
   #tokenFor(id: string, { merges }: Readonly<Manifest> = this.#queue.manifest): Token | undefined {
@@ -306,7 +304,6 @@ export class Delivery {
       } else {
         manifest.segments = manifest.segments.filter(({ id }) => id !== job.segment.id);
         chunks.delete(job.segment.id);
-        if (manifest.segments.length === 0) delete manifest.handoffs;
       }
       return manifest.merges.length + manifest.segments.length < before;
     });

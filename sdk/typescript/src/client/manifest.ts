@@ -10,7 +10,6 @@ import { randomKey } from "../retry.js";
 export const ANONYMOUS_PREFIX = "device-";
 const SEGMENT_BYTES_MAX = 64 << 10;
 const MERGES_MAX = 16;
-const HANDOFFS_MAX = 16;
 /** A tab's number is needed only until its last changes have been removed from `localStorage`. */
 const WRITERS_MAX = 32;
 
@@ -39,12 +38,6 @@ export interface Segment {
   isSealed: boolean;
 }
 
-/** Events that a closing page has sent without learning the outcome. They stay in their segments. */
-export interface Handoff {
-  readonly atMs: number;
-  readonly eventIds: readonly string[];
-}
-
 /** Version 1 of the stored state. The version is in the name of the database. */
 export interface Manifest {
   identity: Identity;
@@ -56,8 +49,8 @@ export interface Manifest {
   /** Oldest first, like the segments. */
   merges: Merge[];
   segments: Segment[];
-  /** Oldest first. They end when the queue is empty. */
-  handoffs?: Handoff[];
+  /** Written only by release 0.4.0, which omits the events listed here from its batches. Every write deletes it. */
+  handoffs?: unknown;
   /** The number of changes that have been applied for each of the latest writers. */
   applied: [writer: string, changes: number][];
 }
@@ -71,12 +64,12 @@ export interface EventChange {
   readonly bytes: number;
 }
 
+/** A page of release 0.4.0 may also have left the kind "handoff", which has no effect. */
 export type Change =
   | EventChange
   | { readonly kind: "login"; readonly anonymousId: string; readonly playerId: string }
   | { readonly kind: "logout" | "opt_in"; readonly anonymousId: string }
   | { readonly kind: "opt_out" | "token" }
-  | { readonly kind: "handoff"; readonly handoff: Handoff }
   | { readonly kind: "offset"; readonly offsetMs: number };
 
 /** Consecutive changes of one writer. `first` is the number of its earlier changes. */
@@ -111,6 +104,8 @@ export function identityAfter(identity: Identity, change: Change): Identity {
 
 /** Applies the changes that have not been applied before. Returns each added chunk with the id of its segment. */
 export function applyChanges(manifest: Manifest, chunks: Chunks, list: ChangeList): [string, string][] {
+  delete manifest.handoffs;
+
   const { writer, first, changes } = list;
   const applied = manifest.applied.find(([name]) => name === writer)?.[1] ?? 0;
   if (applied >= first + changes.length) return [];
@@ -125,7 +120,6 @@ export function applyChanges(manifest: Manifest, chunks: Chunks, list: ChangeLis
       manifest.merges = [];
       delete manifest.unusedId;
       delete manifest.hasTokens;
-      delete manifest.handoffs;
       added.clear();
     } else if (change.kind === "event") {
       if (change.playerId === manifest.unusedId) {
@@ -141,8 +135,6 @@ export function applyChanges(manifest: Manifest, chunks: Chunks, list: ChangeLis
       if (anonymousId !== manifest.unusedId) addMerge(manifest, { anonymousId, playerId });
     } else if (change.kind === "logout" || change.kind === "opt_in") {
       if (change.anonymousId === manifest.identity.anonymousId) manifest.unusedId = change.anonymousId;
-    } else if (change.kind === "handoff") {
-      manifest.handoffs = [...(manifest.handoffs ?? []), change.handoff].slice(-HANDOFFS_MAX);
     } else if (change.kind === "token") {
       manifest.hasTokens = true;
     } else if (change.kind === "offset") {
