@@ -1,6 +1,6 @@
 // The JSON API of a game.
 import { parseJson, text, type Exact, type Json } from "../values/json";
-import { isReadOnly, type Column, type Result } from "../values/sql";
+import { hasZonedTimes, isReadOnly, type Column, type Result } from "../values/sql";
 import { noteWrite } from "./staleness";
 import { send } from "./transport";
 
@@ -25,6 +25,12 @@ export async function post<T>(game: string, route: string, body: object, signal?
   return parseJson(await response.text()) as T;
 }
 
+export interface StatementOptions {
+  parameters?: string[];
+  /** Reads times such as `event_time` as `timestamp` in UTC, as SQL from before cluster version 5 expects. */
+  hasPlainTimes?: boolean;
+}
+
 /**
  * Runs one statement. Aborting the signal cancels it on the server.
  *
@@ -35,9 +41,14 @@ export async function sql(
   statement: string,
   signal?: AbortSignal,
   maxStalenessMs?: number,
-  parameters?: string[],
+  { parameters, hasPlainTimes }: StatementOptions = {},
 ): Promise<Result> {
-  const body = { query: statement, parameters, max_staleness_ms: maxStalenessMs };
+  const body = {
+    query: statement,
+    parameters,
+    max_staleness_ms: maxStalenessMs,
+    ...(hasPlainTimes && { plain_times: true }),
+  };
   const { columns, rows, warnings } = await post<Result>(game, "sql", body, signal).finally(() => {
     if (!isReadOnly(statement)) noteWrite();
   });
@@ -50,6 +61,10 @@ export async function sql(
   }
   return { statement, columns, rows, warnings };
 }
+
+/** Returns whether the cluster's version makes `event_time` a `timestamptz`. */
+export const servesZonedTimes = async (game: string): Promise<boolean> =>
+  hasZonedTimes((await sql(game, "SELECT event_time FROM events LIMIT 0")).columns);
 
 /** Lists the game's tables, and then the system tables. */
 export async function listTables(game: string, signal: AbortSignal): Promise<Table[]> {

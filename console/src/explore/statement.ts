@@ -2,7 +2,7 @@
 import { periodStart, periodStarts, wholePeriods } from "../values/calendar";
 import { GROUPS_MAX, largestOverTime, rankGroups } from "../values/groups";
 import { isPlayer } from "../values/metrics";
-import { identifier, instant, isNumeric, literal } from "../values/sql";
+import { identifier, instant, isNumeric, literal, localEventTime } from "../values/sql";
 import { dayText, type Range } from "../values/time";
 import type { Catalog } from "./catalog";
 import {
@@ -148,7 +148,7 @@ function trend({ series, unit }: Trend, exploration: Exploration, catalog: Catal
   const { values, columns, from, where, group } = selection;
 
   const { zone } = catalog.settings;
-  const local = zone === "UTC" ? "event_time" : `event_time AT TIME ZONE 'UTC' AT TIME ZONE ${literal(zone)}`;
+  const local = zone === "UTC" ? "event_time" : localEventTime(zone);
   const time = `date_trunc(${literal(unit)}, ${local}) AS time`;
   if (!group) return `SELECT ${[time, ...columns].join(",\n  ")}\n${from}\n${where}\nGROUP BY 1 ORDER BY 1`;
 

@@ -59,6 +59,9 @@ export function EventTypeDialog({ game, old, isFirst, close }: Props): VNode {
         {!old && <Field label="Name" required {...bind("name")} />}
         <Select label="On violation" options={["default", ...ACTIONS]} {...bind("onViolation")} />
       </div>
+      {draft.onViolation === "default" && (
+        <p class="note">The default is quarantine, unless the policy sets an action.</p>
+      )}
       {properties.map((property, at) => (
         <PropertyFields
           property={property}

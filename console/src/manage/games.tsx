@@ -57,7 +57,7 @@ function SettingsDialog({ game, close }: { game: Game; close: () => void }): VNo
       <div class="pairs">
         <Field label="Event retention" placeholder="Forever" {...bind("events")} />
         <Field label="History retention" placeholder="The nodes' setting" {...bind("history")} />
-        <Field label="Event id window" placeholder="1 d" {...bind("ids")} />
+        <Field label="Event id window" placeholder="31 d" {...bind("ids")} />
         <Select label="Replicas" options={REPLICAS} {...bind("replicas")} />
       </div>
       <p>
@@ -107,7 +107,7 @@ export function GamesPage(): VNode {
                 ["Replicas", ({ replicas }) => number(replicas), "numeric"],
                 ["Event retention", ({ eventsRetentionMs }) => durationInput(eventsRetentionMs) || "forever"],
                 ["History retention", ({ historyRetentionMs }) => durationInput(historyRetentionMs) || "default"],
-                ["Event id window", ({ eventIdWindowMs }) => durationInput(eventIdWindowMs) || "1 d"],
+                ["Event id window", ({ eventIdWindowMs }) => durationInput(eventIdWindowMs) || "default"],
                 ["", actions, "numeric"],
               ]}
             />

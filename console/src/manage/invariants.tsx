@@ -42,7 +42,7 @@ function InvariantDialog({ game, old, close }: { game: string; old?: Invariant; 
         <Field label="Ceiling" placeholder="None" {...bind("ceiling")} />
       </div>
       <Checkbox label="Conserve the sum over all players" {...bind("conserved")} />
-      <p class="note">Writes that violate the rule are rejected from now on. Stored values are not checked.</p>
+      <p class="note">The stored values must satisfy the rule. Writes that violate it are rejected from now on.</p>
     </Dialog>
   );
 }

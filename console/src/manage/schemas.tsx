@@ -10,7 +10,15 @@ import { text } from "../values/json";
 import { literal } from "../values/sql";
 import { DestructiveDialog, useDialogs, useFields, type TabProps } from "./actions";
 import { ACTIONS, EventTypeDialog } from "./event-type";
-import { EVENT_TYPES, propertyRule, toEventTypes, VIOLATIONS_MAX, type EventType } from "./statements";
+import {
+  alterPolicy,
+  EVENT_TYPES,
+  propertyRule,
+  toEventTypes,
+  VIOLATIONS_MAX,
+  type EventType,
+  type Policy,
+} from "./statements";
 
 const POLICY = "SELECT on_violation, on_unknown_type, on_bad_time FROM galoo.ingest_settings";
 const VIOLATIONS = `SELECT event_type, property, rule, action, events, last_seen FROM galoo.violations
@@ -18,34 +26,32 @@ ORDER BY events DESC, event_type, property LIMIT ${VIOLATIONS_MAX}`;
 const QUARANTINE = `SELECT ts, player_id, event_type, reason, properties FROM galoo.quarantine
 ORDER BY ts DESC LIMIT ${VIOLATIONS_MAX}`;
 
-interface Policy {
-  violation: string;
-  unknownType: string;
-  badTime: string;
-}
-
 async function loadSchemas(game: string, signal: AbortSignal): Promise<{ types: EventType[]; policy: Policy }> {
   const [types, settings] = await Promise.all([sql(game, EVENT_TYPES, signal), sql(game, POLICY, signal)]);
   const action = (column: number): string => text(settings.rows[0]?.[column] ?? "default");
   return {
     types: toEventTypes(types.rows),
-    policy: { violation: action(0), unknownType: action(1), badTime: action(2) },
+    policy: { on_violation: action(0), on_unknown_type: action(1), on_bad_time: action(2) },
   };
 }
 
 function PolicyDialog({ game, policy, close }: { game: string; policy: Policy; close: () => void }): VNode {
-  const [{ violation, unknownType, badTime }, bind] = useFields(policy);
-  const settings = `on_violation = ${violation}, on_unknown_type = ${unknownType}, on_bad_time = ${badTime}`;
+  const [fields, bind] = useFields(policy);
+  const save = async (): Promise<unknown> => {
+    const statement = alterPolicy(policy, fields);
+    return statement && sql(game, statement);
+  };
   return (
-    <Dialog title="Ingest policy" verb="Save" close={close} confirm={() => sql(game, `ALTER INGEST SET (${settings})`)}>
-      <Select label="Default action" options={ACTIONS} {...bind("violation")} />
+    <Dialog title="Ingest policy" verb="Save" close={close} confirm={save}>
+      <Select label="Default action" options={ACTIONS} {...bind("on_violation")} />
       <div class="pairs">
-        <Select label="On an unknown type" options={["default", ...ACTIONS]} {...bind("unknownType")} />
-        <Select label="On a time out of bounds" options={["default", ...ACTIONS]} {...bind("badTime")} />
+        <Select label="On an unknown type" options={["default", ...ACTIONS]} {...bind("on_unknown_type")} />
+        <Select label="On a time out of bounds" options={["default", ...ACTIONS]} {...bind("on_bad_time")} />
       </div>
       <p class="note">
         With warn, the event is stored and counted as a violation. With quarantine, it waits for 14 days. With reject,
-        the client gets an error. With allow, the check is off.
+        the client gets an error. With allow, the check is off. Until the default action is changed, new event types and
+        bounds on times use quarantine.
       </p>
     </Dialog>
   );
@@ -79,7 +85,7 @@ function EventTypes({ game, canWrite }: TabProps): VNode {
   return (
     <Panel
       title="Event types"
-      note={data && `Default action: ${data.policy.violation}. Unknown types: ${data.policy.unknownType}.`}
+      note={data && `Default action: ${data.policy.on_violation}. Unknown types: ${data.policy.on_unknown_type}.`}
       actions={
         data && [
           opener("Policy…", (close) => <PolicyDialog game={game} policy={data.policy} close={close} />),

@@ -92,8 +92,25 @@ export function createEventType({ name, onViolation, properties }: EventType, re
   return `${verb} EVENT TYPE ${literal(name)}${list && ` (${list})`} WITH (on_violation = ${onViolation})`;
 }
 
+/** The actions of a game's ingest policy, by the names of their settings. */
+export type Policy = Record<"on_violation" | "on_unknown_type" | "on_bad_time", string>;
+
+/**
+ * Returns the statement that sets the changed actions, if there are any. An unset `on_violation` is reported as `warn`,
+ * and writing that back would stop new declarations from quarantining.
+ */
+export function alterPolicy(old: Policy, policy: Policy): string | undefined {
+  const changed = Object.entries(policy).filter(([name, action]) => action !== old[name as keyof Policy]);
+  return changed.length ? `ALTER INGEST SET (${changed.map((entry) => entry.join(" = ")).join(", ")})` : undefined;
+}
+
 /** Returns the query for the stored cells that violate an invariant's bounds, or hold no integer. */
-export function invariantViolations({ family, qualifier, floor, ceiling }: Invariant): string {
+export function invariantViolations({
+  family,
+  qualifier,
+  floor,
+  ceiling,
+}: Pick<Invariant, "family" | "qualifier" | "floor" | "ceiling">): string {
   const cells = `family = ${literal(family)}${qualifier && ` AND qualifier = ${literal(qualifier)}`}`;
   const faults = [
     "amount IS NULL",

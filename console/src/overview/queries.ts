@@ -4,7 +4,7 @@ import { wholePeriods } from "../values/calendar";
 import { largestOverTime, rankGroups } from "../values/groups";
 import { isPlayer, type Dimension, type Settings } from "../values/metrics";
 import { within } from "../values/sql";
-import { bucketWidthMs, floorTo, HOUR_MS, MINUTE_MS, type Range } from "../values/time";
+import { bucketWidthMs, dayText, floorTo, HOUR_MS, MINUTE_MS, type Range } from "../values/time";
 import { andFilters, type Segment } from "./segment";
 
 export const RETENTION_DAYS = [1, 3, 7, 14, 28];
@@ -27,7 +27,11 @@ export interface Scope {
 /** The view of minutes has no dimensions, so a filter needs the raw events. */
 const readsMinutes = ({ hasMinutes, segment }: Scope): boolean => hasMinutes && segment.filters.length === 0;
 
-const days = (column: string, range: Range): string => within(column, wholePeriods(range, "day"));
+/** Returns the condition that a local day overlaps a range of wall-clock times. */
+function days(column: string, range: Range): string {
+  const { fromMs, toMs } = wholePeriods(range, "day");
+  return `${column} >= '${dayText(fromMs)}' AND ${column} < '${dayText(toMs)}'`;
+}
 
 /** Selects the rows of a view of segments. */
 const ofSegment = (column: string, range: Range, { segment }: Scope): string =>

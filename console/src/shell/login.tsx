@@ -50,7 +50,8 @@ export function Login({ done }: { done: () => void }): VNode {
           Sign in
         </button>
         <p class="note">
-          An operator creates users with <code>galoo user set</code>.
+          Create the first user with <code>galoo user set NAME --operator</code>. Other users have no role until an
+          operator runs <code>galoo user grant</code>.
         </p>
       </Form>
     </Panel>

@@ -7,10 +7,10 @@ import { DEFAULT_RANGE, sqlInRange, usePeriod } from "../state/range";
 import { usePoll, type Loaded } from "../state/requests";
 import { link } from "../state/route";
 import { Empty, Panel, Show, type PanelProps } from "../ui/panel";
-import { isReadOnly, parameterCount } from "../values/sql";
+import { hasZonedTimes, isReadOnly, parameterCount } from "../values/sql";
 import { dayText, secondText } from "../values/time";
 import type { ExplorationQuery, StatementQuery } from "./formats";
-import { ResultView } from "./result";
+import { PLAIN_TIMES_NOTE, ResultView } from "./result";
 import { loadQuery, pageOf } from "./store";
 
 interface Props<T> extends PanelProps {
@@ -18,9 +18,11 @@ interface Props<T> extends PanelProps {
   query: T;
   /** The range of the whole dashboard, or empty. */
   range: string;
+  catalog: Loaded<Catalog>;
 }
 
-function StatementPanel({ game, query: { statement, view }, range, actions, ...panel }: Props<StatementQuery>): VNode {
+function StatementPanel({ game, query, range, catalog, actions, ...panel }: Props<StatementQuery>): VNode {
+  const { statement, view, hasPlainTimes } = query;
   // Any analyst can store any statement, and it would run with the role of the user who opens the dashboard.
   const isSafe = isReadOnly(statement);
   const choice = parameterCount(statement) ? range || DEFAULT_RANGE : "";
@@ -28,8 +30,8 @@ function StatementPanel({ game, query: { statement, view }, range, actions, ...p
     ? `Time range: ${choice}`
     : range && "Ignores the time range, because the statement has no $1 or $2.";
   const loaded = usePoll(
-    isSafe ? `${choice} ${statement}` : null,
-    (signal) => sqlInRange(game, statement, choice, signal),
+    isSafe ? JSON.stringify([choice, statement, hasPlainTimes]) : null,
+    (signal) => sqlInRange(game, query, choice, signal),
     {
       everyMs: 5000,
       expensive: true,
@@ -38,6 +40,7 @@ function StatementPanel({ game, query: { statement, view }, range, actions, ...p
   const age = loaded.updatedMs && <span class="note">As of {secondText(loaded.updatedMs).slice(11)} UTC</span>;
   return (
     <Panel {...panel} note={note} actions={[age, actions]}>
+      {isSafe && hasPlainTimes && hasZonedTimes(catalog.data?.events) && <p class="note">{PLAIN_TIMES_NOTE}</p>}
       {isSafe ? (
         <Show of={loaded}>{(result) => <ResultView game={game} result={result} view={view} />}</Show>
       ) : (
@@ -47,13 +50,7 @@ function StatementPanel({ game, query: { statement, view }, range, actions, ...p
   );
 }
 
-function ExplorationPanel({
-  game,
-  query,
-  range,
-  catalog,
-  ...panel
-}: Props<ExplorationQuery> & { catalog: Loaded<Catalog> }): VNode {
+function ExplorationPanel({ game, query, range, catalog, ...panel }: Props<ExplorationQuery>): VNode {
   const { exploration } = query;
   const period = usePeriod(game, range || query.range, { zone: catalog.data?.settings.zone, everyMs: REFRESH_MS });
   if (!catalog.data || !period.data) {
@@ -108,10 +105,10 @@ export function DashboardPanel({
       Open
     </a>
   );
-  const props = { game, title, range, span: 6 as const, actions: [open, actions] };
+  const props = { game, title, range, catalog, span: 6 as const, actions: [open, actions] };
   return "statement" in query ? (
     <StatementPanel {...props} query={query} />
   ) : (
-    <ExplorationPanel {...props} query={query} catalog={catalog} />
+    <ExplorationPanel {...props} query={query} />
   );
 }

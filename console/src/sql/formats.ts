@@ -1,9 +1,11 @@
 // The bodies of the documents that the console stores in the cluster, in format version 1:
 //
-// - A query is `{"format":1,"statement":SQL,"view":View}` or `{"format":1,"exploration":Exploration,"range":RANGE}`.
+// - A statement is `{"format":1,"statement":SQL,"view":View,"zonedTimes":true}`. Without `zonedTimes`, it was written
+//   for times of the type `timestamp`, as all statements were before cluster version 5.
+// - An exploration is `{"format":1,"exploration":Exploration,"range":RANGE}`. It stores no SQL, and so needs no flag.
 // - A dashboard is `{"format":1,"queries":[ID, ...]}`, with the ids of saved queries.
 import { toExploration, type Exploration } from "../explore/exploration";
-import { asList, asObject, asOption, asString } from "../values/shape";
+import { asBoolean, asList, asObject, asOption, asString } from "../values/shape";
 
 const FORMAT = 1;
 const DASHBOARD_QUERIES_MAX = 200;
@@ -14,6 +16,15 @@ export type View = (typeof VIEWS)[number];
 export interface StatementQuery {
   statement: string;
   view: View;
+  /** The statement reads times such as `event_time` as `timestamp` in UTC, and not as `timestamptz`. */
+  hasPlainTimes: boolean;
+}
+
+/** The members that hold a statement in a document and in a file. */
+export interface StoredStatement {
+  statement: string;
+  view: View;
+  zonedTimes?: boolean;
 }
 
 export interface ExplorationQuery {
@@ -30,12 +41,28 @@ function members(body: unknown): Record<string, unknown> {
   return given;
 }
 
-export const encodeQuery = (query: Query): object => ({ format: FORMAT, ...query });
+export const encodeStatement = ({ statement, view, hasPlainTimes }: StatementQuery): StoredStatement =>
+  hasPlainTimes ? { statement, view } : { statement, view, zonedTimes: true };
+
+export const decodeStatement = ({ statement, view, zonedTimes }: StoredStatement): StatementQuery => ({
+  statement,
+  view,
+  hasPlainTimes: !zonedTimes,
+});
+
+export const encodeQuery = (query: Query): object => ({
+  format: FORMAT,
+  ...("statement" in query ? encodeStatement(query) : query),
+});
 
 export function decodeQuery(body: unknown): Query {
-  const { exploration, range, statement, view } = members(body);
+  const { exploration, range, statement, view, zonedTimes = false } = members(body);
   if (exploration !== undefined) return { exploration: toExploration(exploration), range: asString(range, "range") };
-  return { statement: asString(statement, "statement"), view: asOption(view, "view", VIEWS) };
+  return decodeStatement({
+    statement: asString(statement, "statement"),
+    view: asOption(view, "view", VIEWS),
+    zonedTimes: asBoolean(zonedTimes, "zonedTimes"),
+  });
 }
 
 export function encodeDashboard(ids: string[]): object {

@@ -8,6 +8,7 @@ import { Dialog } from "../ui/dialog";
 import { download } from "../ui/download";
 import { Failure, Panel } from "../ui/panel";
 import { secondText } from "../values/time";
+import { encodeStatement } from "./formats";
 import { decode, encode, type FileQuery } from "./query-file";
 import { importQueries, loadQuery, ofKind } from "./store";
 
@@ -38,7 +39,8 @@ export function LibraryPanel({ game, documents, canAnalyze }: Props): VNode {
     const statements: FileQuery[] = [];
     for (const { id } of queries) {
       const saved = await loadQuery(game, id);
-      if (saved && "statement" in saved.query) statements.push({ name: saved.title, ...saved.query, pinned: false });
+      if (saved && "statement" in saved.query)
+        statements.push({ name: saved.title, ...encodeStatement(saved.query), pinned: false });
     }
     download(`${game}-queries.json`, "application/json", [encode(statements)]);
   };

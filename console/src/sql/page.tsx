@@ -12,13 +12,13 @@ import { Empty, Failure, PageHeader, Panel, Show } from "../ui/panel";
 import { RangePicker } from "../ui/range";
 import { toCsv } from "../values/csv";
 import { counted } from "../values/format";
-import { isReadOnly, parameterCount, type Result } from "../values/sql";
+import { hasZonedTimes, isReadOnly, parameterCount, type Result } from "../values/sql";
 import { duration } from "../values/time";
 import { BrowserQueries, readBrowserQueries } from "./browser-queries";
 import { Editor } from "./editor";
-import { VIEWS, type StatementQuery } from "./formats";
+import { decodeStatement, VIEWS, type StatementQuery } from "./formats";
 import { LibraryPanel } from "./library";
-import { ResultView } from "./result";
+import { PLAIN_TIMES_NOTE, ResultView } from "./result";
 import { SaveDialog } from "./save-dialog";
 import { SchemaBrowser } from "./schema";
 import { useDocuments, useSavedQuery, type SavedQuery } from "./store";
@@ -28,7 +28,7 @@ const EXAMPLE = "SELECT event_type, count(*) AS events\nFROM events\nGROUP BY 1 
 /** The editor's content by game. It is not persisted, because a statement may contain a password. */
 const drafts = new Map<string, StatementQuery>();
 
-const unsaved = (statement: string): StatementQuery => ({ statement, view: "Table" });
+const unsaved = (statement: string): StatementQuery => ({ statement, view: "Table", hasPlainTimes: false });
 
 export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
   const { range = DEFAULT_RANGE } = params;
@@ -45,13 +45,13 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
   useLayoutEffect(() => {
     const local = params.local ? readBrowserQueries(game).queries.find(({ name }) => name === params.local) : undefined;
     if (params.query) setQuery(unsaved(params.query));
-    else if (local) setQuery({ statement: local.statement, view: local.view });
+    else if (local) setQuery(decodeStatement(local));
     else if (saved && "statement" in saved.query) setQuery(saved.query);
   }, [params.query, params.local, saved]);
   useLayoutEffect(() => void drafts.set(game, query), [query]);
   useEffect(() => cancel, []);
-  // The result must not appear under another range than its own.
-  useLayoutEffect(() => setResult(undefined), [range]);
+  // The result must not appear under another range or type of times than its own.
+  useLayoutEffect(() => setResult(undefined), [range, query.hasPlainTimes]);
 
   const execute = async (): Promise<void> => {
     const { signal } = (controller.current = new AbortController());
@@ -60,7 +60,7 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
     setResult(undefined);
     try {
       setResult({
-        ...(await sqlInRange(game, query.statement, range, signal)),
+        ...(await sqlInRange(game, query, range, signal)),
         durationMs: performance.now() - startedMs,
       });
     } catch (cause) {
@@ -78,6 +78,7 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
     setQuery(unsaved(statement));
     location.hash = link("sql", { game });
   };
+  const events = tables.data?.find(({ schema, name }) => schema === "public" && name === "events");
   return (
     <>
       <PageHeader title={saved?.title ?? "SQL"}>
@@ -111,6 +112,15 @@ export function SqlPage({ game, params, canAnalyze }: PageProps): VNode {
               <span class="note grow">Ctrl+Enter runs the statement. Ctrl+Space completes a name.</span>
               {canAnalyze && <button onClick={() => setSaving(true)}>Save…</button>}
             </div>
+            {/* An edit keeps the type, because another would change the parts that the user has not touched. */}
+            {query.hasPlainTimes && hasZonedTimes(events?.columns) && (
+              <div class="notice row">
+                <span class="grow">{PLAIN_TIMES_NOTE}</span>
+                <button disabled={busy} onClick={() => edit({ hasPlainTimes: false })}>
+                  Use timestamptz
+                </button>
+              </div>
+            )}
           </div>
           <Panel
             title="Result"

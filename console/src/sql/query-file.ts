@@ -2,21 +2,22 @@
 //
 // The console of release 0.2.0 kept the same text in the browser's local storage.
 import type { Draft } from "../api/documents";
-import { encodeDashboard, encodeQuery, VIEWS, type StatementQuery } from "./formats";
+import { decodeStatement, encodeDashboard, encodeQuery, VIEWS, type StoredStatement } from "./formats";
 
 const TITLE_BYTES_MAX = 200;
 
-export interface FileQuery extends StatementQuery {
+export interface FileQuery extends StoredStatement {
   name: string;
   pinned: boolean;
 }
 
 function isQuery(value: unknown): value is FileQuery {
-  const { name, statement, view, pinned } = (value ?? {}) as Record<string, unknown>;
+  const { name, statement, view, pinned, zonedTimes = false } = (value ?? {}) as Record<string, unknown>;
   return (
     typeof name === "string" &&
     typeof statement === "string" &&
     typeof pinned === "boolean" &&
+    typeof zonedTimes === "boolean" &&
     VIEWS.some((known) => known === view)
   );
 }
@@ -50,8 +51,8 @@ function contentId(draft: Draft): string {
  */
 export function toDocuments(queries: FileQuery[]): { id: string; draft: Draft }[] {
   const withId = (draft: Draft): { id: string; draft: Draft } => ({ id: contentId(draft), draft });
-  const documents = queries.map(({ name, statement, view }) =>
-    withId({ kind: "query", title: toTitle(name), body: encodeQuery({ statement, view }) }),
+  const documents = queries.map((query) =>
+    withId({ kind: "query", title: toTitle(query.name), body: encodeQuery(decodeStatement(query)) }),
   );
   const pinned = documents.filter((_, index) => queries[index]?.pinned).map(({ id }) => id);
   if (!pinned.length) return documents;

@@ -6,6 +6,9 @@ import { ResultTable } from "../ui/table";
 import type { Result } from "../values/sql";
 import type { View } from "./formats";
 
+export const PLAIN_TIMES_NOTE =
+  "This query reads event_time and other times as timestamp in UTC, as when it was saved.";
+
 export function ResultView({ game, result, view }: { game: string; result: Result; view: View }): VNode {
   const rows =
     view === "Table" ? <ResultTable game={game} result={result} /> : <Chart result={result} bars={view === "Bar"} />;

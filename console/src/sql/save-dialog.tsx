@@ -2,6 +2,7 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { hasStatus, newId, putDocument, type Summary } from "../api/documents";
+import { servesZonedTimes } from "../api/game";
 import type { Loaded } from "../state/requests";
 import { Choice } from "../ui/choice";
 import { Checkbox, Field } from "../ui/controls";
@@ -33,13 +34,21 @@ export function SaveDialog({ game, query, saved, documents, done, close }: Props
   const replaced = isCopy ? undefined : saved;
 
   const save = async (): Promise<void> => {
-    const draft = { kind: "query", title: title.trim(), body: encodeQuery(query), version: replaced?.version } as const;
+    // Before the cluster's upgrade, the user has seen the results for `timestamp`, and the upgrade must keep them.
+    const isBeforeUpgrade = "statement" in query && !query.hasPlainTimes && !(await servesZonedTimes(game));
+    const stored = isBeforeUpgrade ? { ...query, hasPlainTimes: true } : query;
+    const draft = {
+      kind: "query",
+      title: title.trim(),
+      body: encodeQuery(stored),
+      version: replaced?.version,
+    } as const;
     const summary = await putDocument(game, replaced?.id ?? ids.query, draft).catch((cause: unknown) => {
       if (!replaced || !hasStatus(cause, 409)) throw cause;
       throw new Error("The query has been changed or deleted since you opened it. Save yours as a copy.", { cause });
     });
     setCopy(false);
-    done({ ...summary, query });
+    done({ ...summary, query: stored });
     if (dashboard === NEW_DASHBOARD) {
       const body = encodeDashboard([summary.id]);
       await putDocument(game, ids.dashboard, { kind: "dashboard", title: dashboardTitle.trim(), body });

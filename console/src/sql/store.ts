@@ -1,6 +1,7 @@
 // Reads and changes the dashboards and saved queries that the cluster stores.
 import { useLayoutEffect, useState } from "preact/hooks";
 import { getDocument, hasStatus, listDocuments, putDocument, type Summary } from "../api/documents";
+import { servesZonedTimes } from "../api/game";
 import { messageOf } from "../api/rpc";
 import { usePoll, type Loaded } from "../state/requests";
 import { link } from "../state/route";
@@ -102,6 +103,10 @@ export async function changeDashboard(
 
 /** Stores the queries of a file, or those of the browser, in the cluster. */
 export async function importQueries(game: string, queries: FileQuery[]): Promise<void> {
+  const zoned = queries.find(({ zonedTimes }) => zonedTimes);
+  if (zoned && !(await servesZonedTimes(game))) {
+    throw new Error(`“${zoned.name}” reads event_time as timestamptz, which needs galoo cluster upgrade first.`);
+  }
   for (const { id, draft } of toDocuments(queries)) {
     await putDocument(game, id, draft).catch((error: unknown) => {
       // A conflict means that an earlier import stored the document, and that it has been edited since.

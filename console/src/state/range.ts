@@ -2,7 +2,7 @@
 import { loadMetrics } from "../api/definitions";
 import { sql } from "../api/game";
 import { text } from "../values/json";
-import { instant, literal, parameterCount, type Result } from "../values/sql";
+import { instant, literal, localEventTime, parameterCount, type Result } from "../values/sql";
 import { parseTime, PRESETS, resolveRange, type Range } from "../values/time";
 import { usePoll, type Loaded } from "./requests";
 
@@ -36,9 +36,8 @@ interface Options {
 /** Resolves a choice of range. The server converts the times, so the browser need not know the zone. */
 async function loadPeriod(game: string, choice: string, options: Options, signal: AbortSignal): Promise<Period> {
   const { zone = "UTC", stalenessMs } = options;
-  const local = `AT TIME ZONE ${literal(zone)}`;
   const newest = async (condition: string): Promise<number[] | undefined> => {
-    const statement = `SELECT event_time AT TIME ZONE 'UTC' ${local} AS latest, now() ${local} AS local_now,
+    const statement = `SELECT ${localEventTime(zone)} AS latest, now() AT TIME ZONE ${literal(zone)} AS local_now,
         event_time, now() FROM (SELECT event_time FROM events ${condition} ORDER BY event_time DESC LIMIT 1) AS newest`;
     return (await sql(game, statement, signal, stalenessMs?.())).rows[0]?.map((value) => parseTime(text(value)));
   };
@@ -62,15 +61,16 @@ export function usePeriod(game: string, choice: string, options: Options = {}): 
 /** Runs a user's statement. If it takes a range, `$1` and `$2` are the range's start and end in UTC. */
 export async function sqlInRange(
   game: string,
-  statement: string,
+  { statement, hasPlainTimes }: { statement: string; hasPlainTimes: boolean },
   choice: string,
   signal: AbortSignal,
 ): Promise<Result> {
   const count = parameterCount(statement);
-  if (!count) return sql(game, statement, signal);
+  if (!count) return sql(game, statement, signal, undefined, { hasPlainTimes });
   const { zone } = (await loadMetrics(game, signal)).settings;
   const { fromMs, toMs } = (await loadPeriod(game, choice, { zone }, signal)).range;
-  const [bounds = []] = (await sql(game, `SELECT ${instant(fromMs, zone)} AS a, ${instant(toMs, zone)} AS b`, signal))
-    .rows;
-  return sql(game, statement, signal, undefined, bounds.slice(0, count).map(text));
+  // The bounds have no `Z`, so that a statement that reads them as text keeps its result.
+  const utc = (ms: number): string => `${instant(ms, zone)} AT TIME ZONE 'UTC'`;
+  const [bounds = []] = (await sql(game, `SELECT ${utc(fromMs)} AS a, ${utc(toMs)} AS b`, signal)).rows;
+  return sql(game, statement, signal, undefined, { parameters: bounds.slice(0, count).map(text), hasPlainTimes });
 }

@@ -60,7 +60,7 @@ export function toPlot({ columns, rows }: Result, gaps?: Gaps): Plot | string {
     axis: !isContinuous ? "category" : isTime(first) ? "time" : "number",
     xs: ordered.map(([, { x }], index) => (isContinuous ? x : index)),
     labels: ordered.map(([label]) =>
-      isTime(first) ? label.replace(/T00:00:00(\.0+)?Z?$/, "").replace("T", " ") : label,
+      isTime(first) ? label.replace(/(T00:00:00(\.0+)?)?Z?$/, "").replace("T", " ") : label,
     ),
     series: names.map((name, slot) => {
       const empty = gaps?.isZeroWhenEmpty(slot) ? ZERO : null;

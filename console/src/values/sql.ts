@@ -1,4 +1,7 @@
 // SQL text and results.
+//
+// Times such as `event_time` are `timestamptz` from cluster version 5 on. Before it, and in the rollups and views of
+// earlier versions, they are `timestamp` in UTC. Generated SQL must give the same result for both in a session in UTC.
 import type { Json } from "./json";
 import { secondText, timeText, type Range } from "./time";
 
@@ -19,19 +22,26 @@ export const isNumeric = ({ type }: Column): boolean =>
   /^(smallint|integer|bigint|numeric|real|double precision)$/.test(type);
 export const isTime = ({ type }: Column): boolean => /^(date|timestamp[a-z ]*)$/.test(type);
 
+/** Returns whether the columns of `events` have times of the type `timestamptz`. */
+export const hasZonedTimes = (events: Column[] = []): boolean =>
+  events.some(({ name, type }) => name === "event_time" && type === "timestamp with time zone");
+
 export const literal = (value: string): string => `'${value.replaceAll("'", "''")}'`;
 export const identifier = (name: string): string => `"${name.replaceAll('"', '""')}"`;
 
-/** Returns the condition that a timestamp column lies in a range. */
+/** Returns the condition that a time lies in a range in UTC. A `timestamp` column ignores the `Z`. */
 export function within(column: string, { fromMs, toMs }: Range): string {
-  return `${column} >= ${literal(timeText(fromMs))} AND ${column} < ${literal(timeText(toMs))}`;
+  return `${column} >= '${timeText(fromMs)}Z' AND ${column} < '${timeText(toMs)}Z'`;
 }
 
-/** Returns a wall-clock time of a zone as a value to compare with `event_time`. */
+/** Returns a wall-clock time of a zone as a `timestamptz`. */
 export function instant(ms: number, zone: string): string {
-  const time = `TIMESTAMP ${literal(secondText(ms))}`;
-  return zone === "UTC" ? time : `(${time} AT TIME ZONE ${literal(zone)} AT TIME ZONE 'UTC')`;
+  const time = secondText(ms);
+  return zone === "UTC" ? `TIMESTAMPTZ '${time}Z'` : `(TIMESTAMP '${time}' AT TIME ZONE ${literal(zone)})`;
 }
+
+/** Returns the wall-clock time of an event in a zone. Without the cast, a `timestamp` would shift the other way. */
+export const localEventTime = (zone: string): string => `CAST(event_time AS timestamptz) AT TIME ZONE ${literal(zone)}`;
 
 /** Matches a parameter as its second group. Strings, comments and names match too, because `$1` is only text there. */
 const TOKENS =

@@ -133,9 +133,9 @@ pageTest("retention is the same in the overview and in Explore, and the funnels 
   ];
   await open(page, "overview");
   await hasRows(panel(page, "Retention"), cohorts, [0, 1, 2]);
-  await sees(panel(page, "Funnel"), "first attempt, whereas Explore counts the best");
-  await node.sql(game, "ALTER GAME METRICS SET (funnel_attempt = 'best')");
   await sees(panel(page, "Funnel"), "Each player's best attempt.");
+  await node.sql(game, "ALTER GAME METRICS SET (funnel_attempt = 'first')");
+  await sees(panel(page, "Funnel"), "first attempt, whereas Explore counts the best");
 
   await open(page, "explore");
   await button(page, "Funnel").click();

@@ -108,3 +108,77 @@ pageTest("the browser's queries move to the cluster, and neither a dashboard nor
   await anchor(page, "Written").waitFor();
   assert.equal(await anchor(page, "Sales").count(), 1);
 });
+
+pageTest("a statement of release 0.4.0 reads times as timestamp until the user switches it", async (page) => {
+  const game = "upgraded";
+  const result = panel(page, "Result");
+  const note = "as timestamp in UTC";
+  await node.cli(`game create ${game} --shards 1`);
+  await node.append(game, [{ player_id: "ann", event_type: "login", event_time_ms: Date.UTC(2026, 2, 1, 12) }]);
+  const store = async (id: string, kind: string, body: object) => {
+    const request = { method: "PUT", body: JSON.stringify({ kind, title: id, body: { format: 1, ...body } }) };
+    const response = await fetch(`${node.url}/v1/games/${game}/documents/${id}`, request);
+    assert(response.ok, await response.text());
+  };
+  const old = "SELECT event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Asia/Tokyo' FROM events WHERE event_time >= $1";
+  await store("Tokyo", "query", { statement: old, view: "Table" });
+  await store("board", "dashboard", { queries: ["Tokyo"] });
+  const runs = async (statement: string) => {
+    await field(page, "Statement").press("Control+a");
+    await page.keyboard.insertText(statement);
+    await button(page, "Run").click();
+  };
+  const save = async () => {
+    await button(page, "Save…").click();
+    await confirm(page, "Save");
+  };
+  const checkBoard = async (hasNote: boolean) => {
+    await visit(page, "dashboard", { game, id: "board" });
+    await hasRows(panel(page, "Tokyo"), [["2026-03-01 21:00:00"]]);
+    await eventually(async () => assert.equal(await page.getByText(note).count(), Number(hasNote)));
+    await anchor(page, "Open").click();
+    await page.getByRole("heading", { name: "Tokyo", level: 1 }).waitFor();
+    const file = await downloaded(button(page, "Export statements"));
+    assert.equal(file.includes('"zonedTimes":true'), !hasNote);
+  };
+  await checkBoard(true);
+  await save();
+  await checkBoard(true);
+
+  // An edit keeps the type too.
+  await sees(page, note);
+  await runs(`${old} LIMIT 1`);
+  await hasRows(result, [["2026-03-01 21:00:00"]]);
+  await save();
+  await checkBoard(true);
+
+  await button(page, "Use timestamptz").click();
+  await button(page, "Run").click();
+  await sees(page.getByRole("alert"), "remove AT TIME ZONE 'UTC'");
+  await runs("SELECT event_time AT TIME ZONE 'Asia/Tokyo' FROM events");
+  await hasRows(result, [["2026-03-01 21:00:00"]]);
+  await save();
+  await checkBoard(false);
+});
+
+pageTest("a statement that is saved before the cluster's upgrade keeps the type timestamp", async (page) => {
+  const game = "upgrading";
+  await node.cli(`game create ${game} --shards 1`);
+  // With this field, the node responds as it does below cluster version 5.
+  await page.route("**/sql", (route) =>
+    route.continue({ postData: { ...(route.request().postDataJSON() as object), plain_times: true } }),
+  );
+  await visit(page, "sql", { game, query: "SELECT max(event_time) FROM events" });
+  await button(page, "Save…").click();
+  await field(page, "Name").fill("Latest");
+  await confirm(page, "Save");
+  await anchor(page, "Latest").waitFor();
+  const queries = [{ name: "Zoned", statement: "SELECT 1", view: "Table", pinned: false, zonedTimes: true }];
+  const buffer = Buffer.from(JSON.stringify({ version: 1, queries }));
+  await page.locator("[type=file]").setInputFiles({ name: "queries.json", mimeType: "application/json", buffer });
+  await sees(page.getByRole("alert"), "galoo cluster upgrade");
+
+  await page.unroute("**/sql");
+  await page.reload();
+  await sees(page, "as timestamp in UTC");
+});

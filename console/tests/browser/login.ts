@@ -98,3 +98,26 @@ pageTest("secure mode needs a login, and the console follows the role", async (p
   await panel(page, "Sign in").waitFor();
   secure.process.kill("SIGKILL");
 });
+
+pageTest("a node without certificates needs a login once it has a user", async (page) => {
+  const plain = new Node();
+  await plain.reaches("ready");
+  await plain.cli("game create rpg --shards 1");
+  await visit(page, "overview", {}, plain);
+  await panel(page, "Send the first event").waitFor();
+
+  await command(["user", "set", "admin", "--operator", "--addr", plain.announced.grpc], `${PASSWORD}\n`);
+  await sees(panel(page, "Sign in"), "galoo user set NAME --operator");
+  await field(page, "User name").fill("admin");
+  await field(page, "Password").fill("wrong");
+  await button(page, "Sign in").click();
+  await sees(page.getByRole("alert"), /password/);
+  await field(page, "Password").fill(PASSWORD);
+  await button(page, "Sign in").click();
+  await sees(panel(page, "Send the first event"), "Bearer $KEY");
+  await visit(page, "live", {}, plain);
+  await sees(page, "Connected");
+  await visit(page, "dashboard", {}, plain);
+  await sees(page, "This game has no dashboards.");
+  plain.process.kill("SIGKILL");
+});

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import type { Page } from "playwright-core";
+import { invariantViolations } from "../../src/manage/statements";
 import { button, confirm, dialog, field, hasRows, pageTest, panel, sees, visit } from "./page";
 import { HOSTILE, node } from "./world";
 
@@ -67,20 +68,31 @@ pageTest("a leaderboard is created, loses a cheater and is dropped", async (page
   await sees(page, "No leaderboards.");
 });
 
-pageTest("an invariant lists the older cells that violate it", async (page) => {
+pageTest("an invariant is refused while cells violate it", async (page) => {
   const values = { a: -5, b: 0, c: 1.5, d: { gold: 1 }, e: null, f: 100, g: 101, h: 1e300 };
   for (const [player, value] of Object.entries(values)) await put(player, "wallet", "gold", value);
   await put("b", "wallet", "debt", -1);
   await visit(page, "definitions", { game, tab: "Invariants" });
   await button(page, "Create invariant…").click();
   await fill(page, { Name: "gold", Family: "wallet", Qualifier: "gold", Floor: "0", Ceiling: "100" });
+  await button(page, "Save").click();
+  await sees(dialog(page), /does not hold/);
+
+  // Only an invariant of an earlier release can have such cells, so its query runs without the page.
+  const violators = async (floor: bigint, ceiling?: bigint) => {
+    const statement = invariantViolations({ family: "wallet", qualifier: "gold", floor, ceiling });
+    return (await node.sql(game, statement)).map(([player]) => String(player));
+  };
+  assert.deepEqual(await violators(0n, 100n), ["a", "c", "d", "e", "g", "h"]);
+  assert.deepEqual(await violators(-5n), ["c", "d", "e", "h"]);
+  for (const player of await violators(0n, 100n)) await put(player, "wallet", "gold", 1);
   await confirm(page, "Save");
   await button(page, "Find violations").click();
-  await hasRows(panel(page, "Violations of gold"), [["a"], ["c"], ["d"], ["e"], ["g"], ["h"]], [0]);
+  await sees(panel(page, "Violations of gold"), "No cell violates the rule.");
   await button(page, "Edit…").click();
   await fill(page, { Floor: "-5", Ceiling: "" });
   await confirm(page, "Save");
-  await hasRows(panel(page, "Violations of gold"), [["c"], ["d"], ["e"], ["h"]], [0]);
+  await hasRows(panel(page, "Invariants"), [["gold", "-5"]], [0, 2]);
   await button(page, "Drop…").click();
   await confirm(page, "Drop");
   await sees(page, "No invariants.");
@@ -101,14 +113,15 @@ pageTest("a unique index shows its duplicates until they are resolved", async (p
 pageTest("a schema quarantines an event, which is replayed after a change", async (page) => {
   await visit(page, "definitions", { game });
   await button(page, "Policy…").click();
-  await field(page, "Default action").selectOption("quarantine");
+  await field(page, "On an unknown type").selectOption("reject");
   await confirm(page, "Save");
+  await sees(panel(page, "Event types"), "Unknown types: reject.");
   await button(page, "Declare type…").click();
   await button(page, "Add a property").click();
   await field(page, "Type").selectOption("bigint");
   await fill(page, { Name: HOSTILE, Property: "price", Maximum: "100" });
   await confirm(page, "Save");
-  await hasRows(panel(page, "Event types"), [[HOSTILE, "default", "price bigint MAX 100"]], [0, 1, 2]);
+  await hasRows(panel(page, "Event types"), [[HOSTILE, "quarantine", "price bigint MAX 100"]], [0, 1, 2]);
 
   await node.post(game, "events", [{ player_id: "ann", event_type: HOSTILE, properties: { price: 499 } }]);
   await hasRows(panel(page, "Violations"), [[HOSTILE, "price", "range", "quarantine", "1"]], [0, 1, 2, 3, 4]);

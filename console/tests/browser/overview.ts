@@ -74,8 +74,8 @@ pageTest("the overview's numbers equal SQL's", async (page) => {
   assert.equal(minutes.length, 60);
   assert.deepEqual(
     minutes.filter(([, players]) => players !== "0"),
-    await rows(`SELECT date_trunc('minute', event_time)::text, count(DISTINCT player_id) FROM events
-      WHERE event_time::date = '${daysAgo(5)}' GROUP BY 1 ORDER BY 1`),
+    await rows(`SELECT date_trunc('minute', event_time)::timestamp::text || 'Z', count(DISTINCT player_id)
+      FROM events WHERE event_time::date = '${daysAgo(5)}' GROUP BY 1 ORDER BY 1`),
   );
 });
 

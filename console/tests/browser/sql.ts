@@ -63,7 +63,10 @@ pageTest("warnings and receipts are shown, with their cures", async (page) => {
   await button(page, "Create game metrics").click();
   await field(page, "Price property").fill("prize");
   await button(page, "Create").click();
-  await sees(dialog(page), 'no event has property "prize"');
+  await sees(dialog(page).getByRole("alert"), 'perhaps you meant "price"');
+  await field(page, "Price property").fill("cost");
+  await button(page, "Create").click();
+  await sees(dialog(page), 'no event has property "cost"');
   await confirm(page, "Close");
 
   await node.sql(game, "DROP GAME METRICS");
@@ -78,7 +81,7 @@ pageTest("warnings and receipts are shown, with their cures", async (page) => {
   await button(page, "Run").click();
   await hasRows(panel(page, "Result"), [["ann", "free"]], [1, 3]);
 
-  await run(page, "SELECT price FROM events ORDER BY price");
+  await run(page, "SELECT price FROM events WHERE price < 'free'");
   await page.getByRole("link", { name: "Declare its type…" }).click();
   await confirm(page, "Declare");
   await hasRows(panel(page, "Properties"), [["price", "double precision", "float", "2", "1"]], [0, 1, 2, 3, 4]);

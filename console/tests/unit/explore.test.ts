@@ -104,12 +104,12 @@ test("a trend covers whole intervals of the game's zone, and selects each series
   assert.equal(
     statement({ ...trend, series, unit: "week" }, { activityOnly: true }, tokyo),
     [
-      "SELECT date_trunc('week', event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Asia/Tokyo') AS time,",
+      "SELECT date_trunc('week', CAST(event_time AS timestamptz) AT TIME ZONE 'Asia/Tokyo') AS time,",
       `  count(*) FILTER (WHERE event_type = 'login') AS "Events: login",`,
       `  avg("price") FILTER (WHERE event_type = 'buy' AND "os" = 'ios') AS "Average of price: buy (os is ios)"`,
       "FROM events",
-      "WHERE event_time >= (TIMESTAMP '2026-03-02 00:00:00' AT TIME ZONE 'Asia/Tokyo' AT TIME ZONE 'UTC') AND " +
-        "event_time < (TIMESTAMP '2026-03-16 00:00:00' AT TIME ZONE 'Asia/Tokyo' AT TIME ZONE 'UTC')",
+      "WHERE event_time >= (TIMESTAMP '2026-03-02 00:00:00' AT TIME ZONE 'Asia/Tokyo') AND " +
+        "event_time < (TIMESTAMP '2026-03-16 00:00:00' AT TIME ZONE 'Asia/Tokyo')",
       `  AND (event_type = 'login' OR event_type = 'buy' AND "os" = 'ios')`,
       "  AND (NOT tester)",
       "GROUP BY 1 ORDER BY 1",
@@ -153,8 +153,8 @@ FROM analyze_funnel(
   steps => ARRAY[event_type = 'login' AND "os" = 'ios', event_type = 'buy'],
   names => ARRAY['login', 'buy'],
   within => '1 day',
-  from_time => TIMESTAMP '2026-03-04 00:00:00',
-  to_time => TIMESTAMP '2026-03-10 12:35:00',
+  from_time => TIMESTAMPTZ '2026-03-04 00:00:00Z',
+  to_time => TIMESTAMPTZ '2026-03-10 12:35:00Z',
   player_filter => "stats:level" < 9)
 ORDER BY step`,
   );
@@ -167,7 +167,7 @@ test("retention selects whole cohorts, and follows them beyond the range", () =>
   contains(
     statement(retention),
     "start_event => event_type = 'install',\n  return_event => true,\n  period => 'week',\n  periods => 2,",
-    "from_time => TIMESTAMP '2026-03-02 00:00:00',\n  to_time => TIMESTAMP '2026-03-30 00:00:00')",
+    "from_time => TIMESTAMPTZ '2026-03-02 00:00:00Z',\n  to_time => TIMESTAMPTZ '2026-03-30 00:00:00Z')",
     cohorts,
   );
   const open = statement({ ...retention, newOnly: true, unbounded: true }, {}, tokyo);

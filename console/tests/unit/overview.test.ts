@@ -114,15 +114,12 @@ test("the overview reads local days from the metrics, and UTC times from the eve
     hasSegments: true,
     hasMinutes: true,
   };
-  assert.match(
-    queries.active(range, scope),
-    /day >= '2026-03-04 00:00:00.000' AND day < '2026-03-06 .*platform = 'ios'/,
-  );
+  assert.match(queries.active(range, scope), /day >= '2026-03-04' AND day < '2026-03-06' AND platform = 'ios'/);
   assert.match(
     queries.events(period, scope),
-    /'2026-03-03 15:00:00.000' AND .* '2026-03-05 15:00:00.000' AND \(os\) =/,
+    /'2026-03-03 15:00:00.000Z' AND .* '2026-03-05 15:00:00.000Z' AND \(os\) =/,
   );
-  assert.match(queries.concurrent(period, scope), /'2026-03-05 14:00:00.000' AND .* '2026-03-05 15:00:00.000'/);
+  assert.match(queries.concurrent(period, scope), /'2026-03-05 14:00:00.000Z' AND .* '2026-03-05 15:00:00.000Z'/);
 
   // Only statements without a filter can read the summary of minutes.
   for (const of of [scope, { ...scope, segment: toSegment({}, settings) }]) {

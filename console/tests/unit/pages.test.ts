@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { axisOver, fences } from "../../src/live/density";
 import { matcher } from "../../src/live/filter";
+import { alterPolicy } from "../../src/manage/statements";
 import { decodeDashboard, decodeQuery, encodeDashboard, encodeQuery } from "../../src/sql/formats";
 import { decode, encode, toDocuments, type FileQuery } from "../../src/sql/query-file";
 import { pauseMs } from "../../src/state/poll";
@@ -81,6 +82,27 @@ test("stored queries and dashboards have stable, validated formats", () => {
   assert.throws(() => decodeDashboard({ format: 1, queries: [1] }), /invalid value/);
   assert.throws(() => decodeQuery({ format: 1, statement: "SELECT 1", view: "Pie" }), /invalid value/);
   assert.throws(() => encodeDashboard(Array.from({ length: 201 }, (_, index) => String(index))), /200/);
+});
+
+test("a statement without the flag keeps the type timestamp, in a document and through a file", () => {
+  const statement = { statement: "SELECT 1", view: "Bar" };
+  const plain = '{"format":1,"statement":"SELECT 1","view":"Bar"}';
+  const zoned = '{"format":1,"statement":"SELECT 1","view":"Bar","zonedTimes":true}';
+  assert.deepEqual(decodeQuery(JSON.parse(plain)), { ...statement, hasPlainTimes: true });
+  assert.deepEqual(decodeQuery(JSON.parse(zoned)), { ...statement, hasPlainTimes: false });
+  assert.equal(JSON.stringify(encodeQuery(decodeQuery(JSON.parse(zoned)))), zoned);
+  assert.throws(() => decodeQuery({ format: 1, ...statement, zonedTimes: "no" }), /invalid value/);
+
+  const file = encode([query, { ...query, zonedTimes: true }]);
+  const bodies = toDocuments(decode(file)).map(({ draft }) => JSON.stringify(draft.body));
+  assert.deepEqual(bodies.slice(0, 2), [plain, zoned]);
+  assert.throws(() => decode(file.replace('"zonedTimes":true', '"zonedTimes":"no"')), /format version 1/);
+});
+
+test("saving the ingest policy sets only the changed actions", () => {
+  const old = { on_violation: "warn", on_unknown_type: "default", on_bad_time: "quarantine" };
+  assert.equal(alterPolicy(old, old), undefined);
+  assert.equal(alterPolicy(old, { ...old, on_unknown_type: "allow" }), "ALTER INGEST SET (on_unknown_type = allow)");
 });
 
 test("an import overwrites no statement, can be repeated, and keeps the pins", () => {

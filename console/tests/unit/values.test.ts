@@ -129,6 +129,22 @@ test("a plot fills the times without rows, and tells a null label from its text"
   );
 });
 
+test("a plot is the same for timestamp and timestamptz", () => {
+  const gaps = { times: ["2026-01-01T00:00", "2026-01-01T01:00"].map(parseTime), isZeroWhenEmpty: () => true };
+  const plot = (type: string, suffix: string) =>
+    toPlot(
+      result(
+        [type, "bigint"],
+        ["00:00:00", "02:00:00.5"].map((time) => [`2026-01-01T${time}${suffix}`, 1]),
+      ),
+      gaps,
+    );
+  const zoned = plot("timestamp with time zone", "Z");
+  assert(typeof zoned !== "string");
+  assert.deepEqual(zoned.labels, ["2026-01-01", "2026-01-01 01:00:00", "2026-01-01 02:00:00.5"]);
+  assert.deepEqual(zoned, plot("timestamp without time zone", ""));
+});
+
 test("a plot is refused instead of dropping rows", () => {
   assert.match(
     toPlot(
