@@ -130,7 +130,7 @@ impl Error {
 
     /// Returns whether a write that failed with this error may have taken effect, wholly or in part, without a
     /// rejection that says so.
-    pub(crate) fn is_uncertain(&self) -> bool {
+    pub fn is_uncertain(&self) -> bool {
         match self {
             Self::Status {
                 code:

@@ -114,7 +114,7 @@ impl Game {
     }
 
     /// Like [`Game::append`], with the caller's idempotency key of 1 to 128 visible ASCII characters. Repeating the
-    /// call within the game's event id window stores nothing twice.
+    /// call stores nothing twice while the game remembers the key, by default for a day.
     pub async fn append_with_key(&self, events: &[Event], key: &str) -> Result<Appended> {
         let events = events.iter().cloned().map(Event::into_proto).collect();
         let request = AppendRequest { game: self.name().to_owned(), producer: None, events };

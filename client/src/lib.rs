@@ -396,7 +396,16 @@ impl Client {
 
     /// Creates a SQL user or changes the user's password. `verifier` is the password's SCRAM-SHA-256 verifier.
     pub async fn set_user(&self, name: &str, verifier: &str) -> Result<()> {
-        let request = admin::SetUserRequest { name: name.to_owned(), verifier: verifier.to_owned() };
+        self.put_user(name, verifier, false).await
+    }
+
+    /// Like [`Self::set_user`], and gives the user the operator role.
+    pub async fn set_operator(&self, name: &str, verifier: &str) -> Result<()> {
+        self.put_user(name, verifier, true).await
+    }
+
+    async fn put_user(&self, name: &str, verifier: &str, is_operator: bool) -> Result<()> {
+        let request = admin::SetUserRequest { name: name.to_owned(), verifier: verifier.to_owned(), is_operator };
         self.admin(&request, |mut admin, request| async move { admin.set_user(request).await }).await.map(|_| ())
     }
 
@@ -511,7 +520,14 @@ impl Client {
     ///
     /// Afterwards, older binaries cannot run in the cluster. Fails unless every node is reachable and upgraded.
     pub async fn upgrade_cluster(&self) -> Result<admin::UpgradeClusterResponse> {
-        let request = admin::UpgradeClusterRequest {};
+        self.upgrade_cluster_with(admin::UpgradeClusterRequest::default()).await
+    }
+
+    /// Like [`Self::upgrade_cluster`], with the confirmations that some clusters need.
+    pub async fn upgrade_cluster_with(
+        &self,
+        request: admin::UpgradeClusterRequest,
+    ) -> Result<admin::UpgradeClusterResponse> {
         self.admin(&request, |mut admin, request| async move { admin.upgrade_cluster(request).await }).await
     }
 

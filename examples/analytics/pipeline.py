@@ -53,7 +53,7 @@ def select(kind: str | None) -> list[dict[str, Any]]:
     rows = []
     for sent in events:
         if kind in (None, sent["event_type"]):
-            minute = datetime.fromtimestamp(sent["event_timestamp"], UTC).replace(second=0, tzinfo=None)
+            minute = datetime.fromtimestamp(sent["event_timestamp"], UTC).replace(second=0)
             rows.append(sent["event_data"] | {"minute": minute, "day": minute.date(), "month": f"{minute:%Y-%m}"})
     return rows
 

@@ -8,8 +8,11 @@ pub const EVENT_TYPE_BYTES_MAX: usize = 256;
 pub const EVENT_BYTES_MAX: usize = 1 << 20;
 /// Maximum length of a client-supplied event id.
 pub const EVENT_ID_BYTES_MAX: usize = 128;
-/// Default time for which an event id is remembered for deduplication: one day.
-pub const EVENT_ID_WINDOW_MS_DEFAULT: u64 = 86_400_000;
+/// Default time for which an event id is remembered for deduplication.
+pub const EVENT_ID_WINDOW_MS_DEFAULT: u64 = EVENT_ID_WINDOW_MS_MAX;
+/// How long an idempotency key is remembered, unless the game sets an event id window. Before cluster version 5, this
+/// is the default for event ids too.
+pub const KEY_WINDOW_MS_DEFAULT: u64 = 86_400_000;
 /// Minimum event id window: one second.
 pub const EVENT_ID_WINDOW_MS_MIN: u64 = 1_000;
 /// Maximum event id window: 31 days.
@@ -223,6 +226,3 @@ pub const UNDOABLE_BATCHES_MAX: u64 = 262_144;
 /// A full batch and its encoding overhead must fit in one gRPC message.
 const _: () = assert!(BATCH_BYTES_MAX + BATCH_EVENTS_MAX * 32 < GRPC_MESSAGE_BYTES_MAX);
 const _: () = assert!(REDIS_TRANSACTION_BYTES_MAX + BATCH_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
-
-/// How long a retention that may be a mistake waits before any event expires: one day.
-pub const RETENTION_DELAY_MS: u64 = 86_400_000;

@@ -1,8 +1,9 @@
 //! Properties of cell values and of requests on player state, on which clients, nodes and shards must agree.
 
 use crate::{
+    changes::RETENTION_MS_DEFAULT,
     data::GetRequest,
-    value::{Cell, Value, value::Kind},
+    value::{Cell, FamilyDefinition, Value, value::Kind},
 };
 
 /// 2^53. From here on, a float may be the rounded form of several integers.
@@ -46,6 +47,21 @@ pub fn summand(old: Option<&Kind>, new: Option<&Kind>) -> Option<f64> {
         _ => None,
     };
     Some(number(new)? - number(old)?).filter(|difference| difference.is_finite())
+}
+
+impl FamilyDefinition {
+    /// Returns the declaration that equals the behaviour of an undeclared family.
+    pub fn undeclared(name: &str) -> Self {
+        Self { name: name.to_owned(), versions_max: 1, ..Self::default() }
+    }
+
+    /// Tracks the family's changes for `retention_ms`, or stops if that is 0. Without a time, a tracked family keeps
+    /// its own, and another one gets the default.
+    #[must_use]
+    pub fn tracked(self, retention_ms: Option<u64>) -> Self {
+        let current_ms = Some(self.changes_retention_ms).filter(|current_ms| *current_ms > 0);
+        Self { changes_retention_ms: retention_ms.or(current_ms).unwrap_or(RETENTION_MS_DEFAULT), ..self }
+    }
 }
 
 impl GetRequest {

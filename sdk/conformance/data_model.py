@@ -40,9 +40,10 @@ class DataModel(Scenarios):
 
     def test_an_expiry_is_absolute_kept_or_replaced(self) -> None:
         end_ms = int(time.time() + 3600) * 1000
-        self.commit(write("quests", *(op("put", f"quest:{name}", 1, expires_at_ms=end_ms) for name in "ab")))
-        self.commit(write("quests", op("increment", "quest:a", 1, keep_expiry=True), op("increment", "quest:b", 1)))
-        self.assertEqual([cell.expires_ms for cell in self.observer.get("quests").cells], [end_ms, None])
+        self.commit(write("quests", *(op("put", f"quest:{name}", 1, expires_at_ms=end_ms) for name in "abc")))
+        kept = op("increment", "quest:a", 1, expires_at_ms=end_ms + 1000, keep_expiry=True)
+        self.commit(write("quests", kept, op("increment", "quest:b", 1), op("put", "quest:c", 1)))
+        self.assertEqual([cell.expires_ms for cell in self.observer.get("quests").cells], [end_ms, end_ms, None])
 
     def test_a_source_or_sink_names_its_invariant(self) -> None:
         mint, spend = (write("shopper", op("increment", "vault:gems", amount)) for amount in (5, -2))
@@ -207,9 +208,10 @@ class DataModel(Scenarios):
     def test_a_player_token_reaches_only_its_scope_until_it_is_revoked(self) -> None:
         self.driver.ok("track_changes", family="inbox")
         self.commit(write("client", op("put", "inbox:gift", 1)))
-        scope = {"read_families": ["inbox"], "write_families": ["settings"], "anonymous_id": "device-1"}
+        device = "device-" + "1" * 32
+        scope = {"read_families": ["inbox"], "write_families": ["settings"], "anonymous_id": device}
         issued = self.driver.ok("issue_token", player_id="client", ttl_ms=7_200_000, **scope)
-        self.assertEqual(issued["anonymous_id"], "device-1")
+        self.assertEqual(issued["anonymous_id"], device)
         self.assertAlmostEqual(issued["expires_ms"] / 1000, time.time() + 7200, delta=300)
 
         with Driver(self.sdk, self.name, self.ports, **self.login | {"GALOO_API_KEY": issued["token"]}) as client:

@@ -220,7 +220,9 @@ class Scenarios(unittest.TestCase):
         with Driver(self.sdk, self.name, self.ports[::-1], **self.login) as other:
             self.assertEqual(other.ok("transact", writes=writes, key="order-1"), first | {"duplicate": True})
         self.assertFalse(first["duplicate"])
-        self.rejected("idempotency_key_conflict", *writes[:5], key="order-1")
+        self.assertEqual(self.commit(*writes[::-1], key="order-1")["duplicate"], True)
+        changed = write("once-5", op("increment", "n:x", 2))
+        self.rejected("idempotency_key_conflict", *writes[:5], changed, key="order-1")
         self.assertEqual((self.state("once-5"), self.event_types("once-5")), ([{"n:x": 1}], ["paid"]))
         # Without a key, identical calls are separate writes.
         for count in (2, 3):
@@ -325,7 +327,7 @@ class Scenarios(unittest.TestCase):
         wait_until(lambda: sorted(self.event_types("a/b 玩家")) == sorted(guests), "the move of the events")
 
     def test_a_scan_returns_all_pages_in_time_order(self) -> None:
-        events = [event("pages", "tick", event_time_ms=time, properties={"t": time}) for time in range(2100)]
+        events = [event("pages", "tick", event_time_ms=time, properties={"t": time}) for time in range(1, 2101)]
         self.driver.ok("append", events=events[::-1])
         scanned = self.driver.ok("scan", player_id="pages")
         self.assertTrue([{name: stored[name] for name in events[0]} for stored in scanned] == events)

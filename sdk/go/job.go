@@ -94,8 +94,8 @@ func (c *Client) Job(name string) Job { return Job{client: c, name: name} }
 // StartJob starts an UPDATE, INSERT or DELETE on state as a job, which changes each selected row exactly once. The
 // parameters are those of [Client.SQL].
 //
-// If a job has this name, StartJob returns it and ignores the statement, so it is safe to repeat, also after an
-// [*OutcomeUnknownError]. If only one of the two is a dry run, the error has [CodeAlreadyExists].
+// A repeated call returns the existing job, so it is safe, also after an [*OutcomeUnknownError]. With another statement
+// or parameter, it fails with SQLSTATE 42710. If only one of the two is a dry run, the error has [CodeAlreadyExists].
 func (c *Client) StartJob(
 	ctx context.Context, name string, options JobOptions, statement string, parameters ...any,
 ) (Job, error) {

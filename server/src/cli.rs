@@ -33,7 +33,8 @@ struct Cli {
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure, 2 usage error, \
                           3 rejected (invalid input, conflicting state or access denied), \
-                          4 cluster unavailable or outcome unknown (the command can be retried)";
+                          4 cluster unavailable (the command can be retried), \
+                          5 outcome unknown (a plain retry can apply a write twice)";
 
 #[derive(Subcommand)]
 enum Command {

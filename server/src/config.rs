@@ -100,7 +100,6 @@ struct TlsFile {
 struct ClusterFile {
     balance: Option<bool>,
     replace_after_ms: Option<u64>,
-    strict_replicas: Option<bool>,
     credential_grace_ms: Option<u64>,
     split_bytes: Option<u64>,
     split_writes: Option<u64>,
@@ -530,7 +529,6 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
         join: join(given.join.clone().or(file.join.clone()).unwrap_or(default.join))?,
         balance: cluster.balance.unwrap_or(default.balance),
         replace_after: millis("cluster.replace_after_ms", cluster.replace_after_ms, default.replace_after, 5_000)?,
-        strict_replicas: cluster.strict_replicas.unwrap_or(default.strict_replicas),
         credential_grace: millis(
             "cluster.credential_grace_ms",
             cluster.credential_grace_ms,

@@ -72,7 +72,7 @@ impl Engine {
         request: SqlRequest,
         respond: &mut oneshot::Sender<Result<String, SqlError>>,
     ) -> Result<String, SqlError> {
-        let SqlRequest { game, addr, client, user, query, parameters, max_staleness_ms } = request;
+        let SqlRequest { game, addr, client, user, query, parameters, max_staleness_ms, has_plain_times } = request;
         let node = self.backend.node().ok_or_else(|| SqlError::new("XX000", "the SQL backend has no node"))?;
         let access = Access::new(node.clone(), client);
         let user = access.user_name(user.as_deref().unwrap_or(DEFAULT_USER));
@@ -81,6 +81,7 @@ impl Engine {
             text: query,
             parameters,
             max_staleness_ms,
+            has_plain_times,
         };
         let mut stop = self.stop.clone();
         let stopped = async move {

@@ -93,6 +93,7 @@ pub(super) struct ServerArgs {
 
 /// Runs a node until SIGINT or SIGTERM.
 pub(super) fn run(args: ServerArgs) -> Result<(), Failure> {
+    galoo_node::make_new_files_private();
     telemetry::check_levels().map_err(|error| Failure::Refused(error.to_string()))?;
     telemetry::start_logs(LevelFilter::INFO, args.json);
     let config = config(&args).map_err(|error| Failure::Refused(error.to_string()))?;

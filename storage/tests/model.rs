@@ -683,7 +683,7 @@ fn run_on(mut model: Model, steps: &[Step], world: &mut World) -> Model {
             Step::Window(window_ms) => {
                 let window_ms = model.window.unwrap_or(u64::MAX).min(*window_ms);
                 model.window = Some(window_ms);
-                world.apply(Body::SetEventIdWindow(SetEventIdWindow { window_ms }));
+                world.apply(Body::SetEventIdWindow(SetEventIdWindow { window_ms, id_window_ms: 0 }));
             }
             Step::Increment { player, by, expected } => {
                 let player_id = format!("p{player}");

@@ -73,7 +73,7 @@ CHECKS = {
     ),
     "minutes": (
         "SELECT minute, events, players FROM metric_minutes WHERE events > 0 ORDER BY 1",
-        """SELECT epoch_ms(event_time_ms // 60000 * 60000), count(*), count(DISTINCT player_id)
+        """SELECT strftime(epoch_ms(event_time_ms), '%Y-%m-%dT%H:%M:00Z'), count(*), count(DISTINCT player_id)
         FROM visible GROUP BY 1 ORDER BY 1""",
     ),
     "funnel": (

@@ -16,7 +16,7 @@ IS_PLAYER = "player_id !~ '^anonymous-(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-
 
 
 def within(column: str, from_seconds: int, to_seconds: int) -> str:
-    start, end = (f"{datetime.fromtimestamp(seconds, UTC):%F %T}" for seconds in (from_seconds, to_seconds))
+    start, end = (f"{datetime.fromtimestamp(seconds, UTC):%F %TZ}" for seconds in (from_seconds, to_seconds))
     return f"{column} >= '{start}' AND {column} < '{end}'"
 
 
@@ -26,7 +26,7 @@ def statements() -> dict[str, str]:
     start = day_end - 30 * DAY_SECONDS
     days = within("day", start, day_end)
     return {
-        "period": """SELECT event_time AT TIME ZONE 'UTC' AT TIME ZONE 'UTC' AS latest,
+        "period": """SELECT CAST(event_time AS timestamptz) AT TIME ZONE 'UTC' AS latest,
                 now() AT TIME ZONE 'UTC' AS local_now, event_time, now() FROM (
             SELECT event_time FROM events WHERE event_time <= now() ORDER BY event_time DESC LIMIT 1) AS newest""",
         "online now": f"""SELECT count(DISTINCT player_id) FILTER (WHERE {IS_PLAYER}) AS players, count(*) AS events

@@ -13,7 +13,7 @@ SAMPLE_VALUES = ["1", "1s", "127.0.0.1:0", "s1:1", "auto", "cells", "int", "2026
 UNLISTED_VALUES = {
     "--time-unit": ["s", "ms", "us", "ns", "ticks", "filetime", "rfc3339", "auto"],
     "--family": ["meta", "cells", "history", "chunks", "producers", "rollups"],
-    "--ttl": ["500ms", "90s", "15m", "12h", "30d", "never"],
+    "--ttl": ["500ms", "90s", "15m", "15min", "12h", "30d", "never"],
     "--retention": ["90d", "never"],
     "--history-retention": ["12h", "default"],
     "--format": ["ndjson", "json", "csv", "tsv", "parquet"],

@@ -17,6 +17,7 @@ from dataset import GAME
 from nodes import Deployment, execute, json_lines, require, wait_until
 
 CONNECTION = f"dbname={GAME} user={dataset.USER} password={dataset.PASSWORD}"
+LOGIN = {"GALOO_USER": dataset.USER, "GALOO_PASSWORD": dataset.PASSWORD}
 
 # Each replica removes erased players from its rollups in the background. Until then, they count too many events.
 ROLLUP_EXCESS = (
@@ -49,7 +50,8 @@ def populate(deployment: Deployment) -> None:
     deployment.start(directory / "galoo.toml")
     galoo("game", "create", GAME, "--shards", "2", "--replicas", str(len(deployment.nodes)))
     galoo("game", "alter", GAME, "--event-id-window", "31d")
-    galoo("user", "set", dataset.USER, stdin=dataset.PASSWORD + "\n")
+    galoo("user", "set", dataset.USER, "--operator", stdin=dataset.PASSWORD + "\n")
+    deployment.variables |= LOGIN
     galoo("family", "set", "--game", GAME, "ranks", "--versions", "3", "--kind", "int")
     galoo("family", "set", "--game", GAME, "avatars", "--kind", "bytes")
     galoo("property", "declare", "--game", GAME, "level", "int")
@@ -200,6 +202,7 @@ def record(binary: Path, node_count: int, scratch: Path, stem: Path) -> None:
 
     # The copy gets new ports, like the nodes of the test.
     with Deployment(binary, unpack(archive, scratch / "copy"), node_count) as copy:
+        copy.variables |= LOGIN
         copy.start(copy.directory / "galoo.toml")
         verify(copy, before)
         writes = apply_writes(copy)

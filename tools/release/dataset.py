@@ -70,7 +70,7 @@ ROLLUP_AFTER_SPLIT = (
 UNFLUSHED_VIEW = "CREATE VIEW top_spenders AS SELECT * FROM spenders ORDER BY spent DESC, player_id LIMIT 3"
 
 # Rollups that keep an erased player's contribution differ from the events by design, so they are not listed.
-VERIFIED_ROLLUPS = ["hourly", "hourly_1d", "spending", "progress", "player_days"]
+VERIFIED_ROLLUPS = ["hourly", "hourly_1d", "spending", "progress", "player_facts"]
 
 QUERIES = [
     "SELECT count(*), count(distinct player_id), min(event_time), max(event_time) FROM events",

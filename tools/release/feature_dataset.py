@@ -167,7 +167,7 @@ def backed_up_writes(origin: str, producer_id: int) -> list[Step]:
         "CREATE SINK to_topic WHERE event_type = 'purchase' TO TOPIC sales",
         f"CREATE SINK to_webhook WHERE event_type = 'purchase' {webhook('sales')}",
         f"CREATE SINK retried WHERE event_type = 'refund' {webhook('refunds')}",
-        "CREATE SINK to_files WHERE event_type = 'purchase' TO FILES 'sales' "
+        f"CREATE SINK to_files WHERE event_type = 'purchase' TO FILES '{HERE}/exports/sales' "
         "WITH (format = 'ndjson', flush_interval = '1 second')",
         f"CREATE ALERT sold_out WHEN (SELECT item FROM items WHERE stock = 0) EVERY '1 second' {webhook('sold_out')}",
         f"CREATE ALERT surplus WHEN (SELECT item FROM items WHERE stock > 9) EVERY '1 second' {webhook('surplus')}",
@@ -354,7 +354,7 @@ def upgrade_writes(producer_id: int, generation: int, member: str) -> list[Step]
         # Idempotency keys return their first result, whether it is flushed or only in the log.
         pay("trade-200", TRADE, duplicate),
         pay("trade-400", TRADE, duplicate),
-        pay("trade-400", {"ann": -1, "bob": 1}, {"status": 422}),
+        pay("trade-400", TRADE | {"ann": -41, "bob": 1}, {"status": 422}),
         pay("too-much", {"ann": -1000, "bob": 1000}, {"status": 409, "duplicate": True}),
         append(purchases(200), "purchase", duplicate=True),
         append(purchases(400), "purchase", duplicate=True),

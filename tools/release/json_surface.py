@@ -60,7 +60,7 @@ SCENARIO = """
     run 0 import --game g {dir}/events.ndjson --undo --json
     run 0 alias --game g device ann --json
     poll 0 alias --game g device --remove --json
-    run 0 token issue g ann --read wallet --anonymous-id phone --json
+    run 0 token issue g ann --read wallet --anonymous-id device-0123456789abcdef0123456789abcdef --json
     run 0 token revoke g ann --json
     run 0 token revoke-all g --json
     run 0 sql --game g -c 'CREATE JOB bonus AS UPDATE players SET xp = xp + 1 WHERE xp > 0'
@@ -106,11 +106,13 @@ SCENARIO = """
     run 0 backup schedule --off --json
     poll 0 backup release {dir}/backups --json
     run 0 debug bundle --out {dir}/bundle.tar.gz --json --addr {addr}
-    password 0 user set analyst
-    run 0 user grant analyst analyst --game g --json
-    run 0 user limit analyst 100 --json
-    run 0 user grants --json
-    run 0 user revoke analyst analyst --game g --json
+    password 0 user set admin --operator
+    write 0 password password
+    password 0 user set analyst --user admin --password-file {dir}/password
+    run 0 user grant analyst analyst --game g --json --user admin --password-file {dir}/password
+    run 0 user limit analyst 100 --json --user admin --password-file {dir}/password
+    run 0 user grants --json --user admin --password-file {dir}/password
+    run 0 user revoke analyst analyst --game g --json --user admin --password-file {dir}/password
     run 0 cert init --certs-dir {dir}/certs --json
     run 0 cert node --certs-dir {dir}/certs --hosts 127.0.0.1 --out {dir}/node-certs --json
     run 0 cert operator --certs-dir {dir}/certs --out {dir}/operator-certs --json

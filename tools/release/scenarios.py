@@ -63,9 +63,11 @@ JSON_SCENARIO = """
     run 0 bench append --game b --batch 1 --connections 1 --in-flight 1 --seconds 0.5 --warm-up-seconds 0 --json
     run 0 bench get --game b --players 1 --connections 1 --in-flight 1 --seconds 0.5 --warm-up-seconds 0 --json
     run 0 game drop b --json
-    password 0 user set analyst --json
-    run 0 user list --json
-    run 0 user drop analyst --json
+    password 0 user set admin --operator --json
+    write 0 password password
+    password 0 user set analyst --json --user admin --password-file {dir}/password
+    run 0 user list --json --user admin --password-file {dir}/password
+    run 0 user drop analyst --json --user admin --password-file {dir}/password
     stop 0
     run 0 debug shards {dir}/node1 --json
     run 0 debug sources {dir}/node1 --shard 2 --json

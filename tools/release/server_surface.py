@@ -25,7 +25,7 @@ CONFIG_VALUES: list[tuple[str, object]] = [
     ("join|webhook_allow|geoip.databases", []),
     ("geoip.trusted_proxies", ["127.0.0.0/8"]),
     ("memory_bytes", 1 << 30),
-    ("cluster.balance|cluster.strict_replicas", False),
+    ("cluster.balance", False),
     ("cluster.player_requests_per_second", 1_000),
     ("cold.location", "{dir}/cold"),
     ("cold.previous_location", "{dir}/previous-cold"),
@@ -106,7 +106,7 @@ def record_routes(address: str, code: str) -> list[str]:
         concrete = re.sub(r"\{\w+}", lambda parameter: ROUTE_PARAMETERS[parameter[0]], path)
         with closing(http.client.HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
             # The test sends the same header.
-            connection.request("GET", concrete, headers={"Host": "galoo"})
+            connection.request("GET", concrete, headers={"Host": "localhost"})
             response = connection.getresponse()
             require(response.status == ROUTE_STATUSES.get(path, 200), f"GET {concrete} returned {response.status}")
             lines.append(f"{concrete} {response.status} {response.headers.get_content_type()}")

@@ -121,8 +121,8 @@ impl Transaction {
 
     /// Commits the transaction under an idempotency key of 1 to 128 visible ASCII characters.
     ///
-    /// Within the game's event id window, a repeat with the same key and the same first player returns the first
-    /// result, even if that is a rejection.
+    /// While the game remembers the key, by default for a day, a repeat with the same key and the same players in any
+    /// order returns the first result, even if that is a rejection.
     pub async fn commit_with_key(self, key: &str) -> Result<Committed> {
         checked_key(key)?;
         let Self { game, writes, source, sink, sources, sinks } = self;

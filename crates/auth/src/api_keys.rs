@@ -41,6 +41,13 @@ impl ApiKeyHash {
         Self(hash)
     }
 
+    /// Returns the name of a file whose presence in a node's data directory makes the key an operator's on that node.
+    ///
+    /// Creating the file proves access to the directory, which allows the reset of a lost password.
+    pub fn reset_file_name(&self) -> String {
+        format!("reset-{}", hex::encode(self.0))
+    }
+
     /// Returns the key's public id: the first 16 hexadecimal digits of the hash.
     pub fn id(&self) -> String {
         hex::encode(&self.0[..ID_BYTES])

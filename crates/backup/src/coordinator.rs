@@ -274,7 +274,8 @@ impl Coordinator {
         while self.state(|state| state.job.is_none()) {
             if retained_at.is_none_or(|at: Instant| at.elapsed() >= interval) {
                 let expiry = Hlc::from_millis(self.node.clock().expiry_time_ms().saturating_sub(schedule.keep_ms));
-                let error = retention::apply(&repository, expiry, sweep).await.err();
+                let since_ms = self.state(|state| state.archive_since_ms);
+                let error = retention::apply(&repository, expiry, since_ms, sweep).await.err();
                 (sweep, retained_at) = (error.is_some(), Some(Instant::now()));
                 self.report.set_error("retention", error.map(|error| error.to_string()), |it| &mut it.retention_error);
             }
@@ -289,7 +290,7 @@ impl Coordinator {
                 let location = schedule.location.clone();
                 let bytes_per_second = schedule.bytes_per_second;
                 // If an operator has started a backup in the meantime, this one is refused.
-                let job = Job { id: 0, location, bytes_per_second, full: false };
+                let job = Job { id: 0, location, bytes_per_second, ..Job::default() };
                 let _ = self.node.backups().change_backups(Change::StartJob(job)).await;
             }
             sleep(POLL_INTERVAL).await;

@@ -7,6 +7,7 @@
 //! archive/CHAIN/NUMBER    Piece; a chain's pieces are numbered from 1 and hold the logs without a gap
 //! erasures/HASH           Journal, named like an object
 //! erasure-copies/HASH     a second copy of each
+//! leases/TIME-RANDOM      empty; nothing is deleted before TIME, in Unix milliseconds
 //!
 //! encrypted "GLEN" | key id u64 | a file, encrypted under its name (`galoo_objects::encryption`); never the Marker
 //! file      "GLBK" | version u8 = 1 | CRC-32 u32 of the rest | content, compressed with Zstandard
@@ -34,6 +35,7 @@ pub(crate) const MARKER: &str = "galoo-repository";
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const OBJECTS: &str = "objects";
 pub(crate) const ARCHIVE: &str = "archive";
+pub(crate) const LEASES: &str = "leases";
 pub(crate) const ERASURES: &str = "erasures";
 pub(crate) const ERASURE_COPIES: &str = "erasure-copies";
 
@@ -110,6 +112,9 @@ pub struct Manifest {
     /// The first eight bytes of the hash of each part that the erasure journal has had.
     #[prost(fixed64, repeated, tag = "15")]
     pub journal_parts: Vec<u64>,
+    /// An operator has started the backup. It does not expire, but the log archive that continues it does.
+    #[prost(bool, tag = "16")]
+    pub is_manual: bool,
 }
 
 /// A Raft group in a backup. No shard splits or joins it between its snapshot and the cut.

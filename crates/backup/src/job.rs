@@ -434,6 +434,7 @@ impl Backup<'_> {
             omitted_games: names(true),
             key: self.repository.key_id(),
             journal_parts: Vec::new(),
+            is_manual: self.job.is_manual,
             bytes: 0,
             bytes_new: 0,
         })

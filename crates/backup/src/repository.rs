@@ -4,6 +4,7 @@
 
 mod catalog;
 mod journal;
+mod leases;
 mod log_reader;
 mod snapshot_reader;
 mod verify;

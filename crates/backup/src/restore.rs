@@ -193,7 +193,11 @@ impl RestoreService {
 
     async fn run(self, node: Arc<Node>, request: StartRestoreRequest, progress: Arc<Progress>, client: Option<Client>) {
         let _guard = self.start_lock.lock().await;
-        let result = job::run(&node, &self.scratch, &request, &progress).await.map_err(Status::from);
+        let leased = async {
+            let repository = crate::repository::Repository::open(&request.location, &node.config().encryption).await?;
+            repository.while_leased(job::run(&node, &self.scratch, &request, &progress)).await
+        };
+        let result = leased.await.map_err(Status::from);
         if let Err(failure) = job::remove_remains(&node, &self.scratch).await {
             warn!(%failure, "cannot remove the remains of a restore; retrying");
         }

@@ -2,15 +2,28 @@
 //!
 //! Manifests go first, so an interrupted run leaves only unreferenced files. The newest backup always stays, and so do
 //! the objects of later backups, which may be running ([`crate::objects`]). The erasure journal is never deleted.
+//!
+//! A schedule deletes only the backups that it has taken. Nothing is deleted while the repository has a lease.
 
 use galoo_proto::Hlc;
 use tracing::info;
 
 use crate::{
-    Result,
+    Error, Result,
     format::{self, Manifest, OBJECTS},
     repository::Repository,
 };
+
+/// The part of the log archive that stays with a backup.
+#[derive(Clone, Copy)]
+pub(crate) enum Pieces {
+    /// Every piece from the backup's first one on.
+    AllLater,
+    /// The rest of the backup's chain, which an earlier schedule has written.
+    OwnChain,
+    /// None: a manual backup outlasts the schedule's retention, and must not keep the archive from expiring.
+    None,
+}
 
 /// What the kept backups need from older ones.
 #[derive(Default)]
@@ -38,45 +51,67 @@ impl Needs {
     }
 }
 
-/// Deletes the backups that no restore to `expiry` or a later time needs. Unless one has expired or `sweep` is true, it
-/// does not look for unreferenced files.
+/// Deletes the backups that the schedule has taken since `since_ms`, and that no restore to `expiry` or a later time
+/// needs. Unless one has expired or `sweep` is true, it does not look for unreferenced files.
 ///
 /// # Errors
 /// If a manifest or an index of a remaining backup is damaged, no object is deleted.
-pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> Result<()> {
+pub(crate) async fn apply(repository: &Repository, expiry: Hlc, since_ms: u64, sweep: bool) -> Result<()> {
     let ids = repository.backup_ids().await?;
     let Some(&newest) = ids.last() else { return Ok(()) };
     let mut expired = Vec::new();
     let mut remaining = Vec::new();
     let mut needs = Needs::default();
     for id in ids.into_iter().rev() {
-        let manifest = match repository.manifest(id).await {
+        let is_earlier = id < since_ms;
+        let (is_needed, is_manual) = match repository.manifest(id).await {
             // A backup shows a time after its id, so a damaged one expires by its id.
-            Err(error) if error.is_corruption() => {
-                if id != newest && id < expiry.millis() {
-                    expired.push(id)
-                } else {
-                    remaining.push(id)
-                }
-                continue;
-            }
-            manifest => manifest?,
+            Err(error) if error.is_corruption() => (id == newest || id >= expiry.millis(), false),
+            manifest => manifest.map(|manifest| (needs.keeps(&manifest, expiry, id == newest), manifest.is_manual))?,
         };
-        if needs.keeps(&manifest, expiry, id == newest) { remaining.push(id) } else { expired.push(id) }
+        match (is_earlier, is_needed, is_manual) {
+            (true, ..) => remaining.push((id, Pieces::OwnChain)),
+            (_, true, _) => remaining.push((id, Pieces::AllLater)),
+            (_, _, true) => remaining.push((id, Pieces::None)),
+            _ => expired.push(id),
+        }
     }
-    if expired.is_empty() && !sweep {
+    if (expired.is_empty() && !sweep) || repository.is_leased().await? {
         return Ok(());
     }
     if !expired.is_empty() {
         // The others stay as long as the newest one is unreadable.
         repository.manifest(newest).await?;
         repository.delete(expired.iter().copied().map(format::manifest_name).collect()).await?;
+        info!(backups = expired.len(), "deleted expired backups");
     }
+    delete_unreferenced(repository, &remaining, newest).await
+}
 
+/// Deletes the manifest of a backup. Pass the result to [`delete_unreferenced`], and `backup` or a later id.
+pub(crate) async fn delete(repository: &Repository, backup: u64) -> Result<Vec<(u64, Pieces)>> {
+    let mut ids = repository.backup_ids().await?;
+    if ids.extract_if(.., |id| *id == backup).count() == 0 {
+        return Err(Error::Refused(format!("the repository has no backup {backup}")));
+    }
+    if repository.is_leased().await? {
+        return Err(Error::Refused("a restore or a verification is reading the repository; retry later".to_owned()));
+    }
+    repository.delete(vec![format::manifest_name(backup)]).await?;
+    Ok(ids.into_iter().map(|id| (id, Pieces::AllLater)).collect())
+}
+
+/// Deletes the pieces, and the objects of backups up to `newest`, that the `remaining` backups do not need.
+pub(crate) async fn delete_unreferenced(
+    repository: &Repository,
+    remaining: &[(u64, Pieces)],
+    newest: u64,
+) -> Result<()> {
     let mut objects = repository.files(OBJECTS).await?;
     objects.split_off(&format!("{OBJECTS}/{:020}", newest.saturating_add(1)));
     let mut first_needed = None;
-    for id in remaining {
+    let mut ended_chains = Vec::new();
+    for &(id, pieces) in remaining {
         let manifest = repository.manifest(id).await?;
         for group in &manifest.groups {
             let snapshot = repository.snapshot(group).await?;
@@ -89,18 +124,23 @@ pub(crate) async fn apply(repository: &Repository, expiry: Hlc, sweep: bool) -> 
         }
         // The piece before the first one stays too: it may be the last, from which the archive continues.
         let first = (manifest.chain != 0).then_some((manifest.chain, manifest.first_piece.saturating_sub(1)));
-        first_needed = first_needed.into_iter().chain(first).min();
+        match pieces {
+            Pieces::AllLater => first_needed = first_needed.into_iter().chain(first).min(),
+            Pieces::OwnChain => ended_chains.extend(first),
+            Pieces::None => {}
+        }
     }
     let mut pieces = Vec::new();
     for (chain, numbers) in repository.chains().await? {
-        let unneeded = numbers.into_iter().filter(|number| Some((chain, *number)) < first_needed);
+        let is_continuation = |number| ended_chains.iter().any(|(ended, first)| *ended == chain && number >= *first);
+        let is_old = |number| remaining.is_empty() || Some((chain, number)) < first_needed;
+        let unneeded = numbers.into_iter().filter(|number| is_old(*number) && !is_continuation(*number));
         pieces.extend(unneeded.map(|number| format::piece_name(chain, number)));
     }
-    let backups = expired.len();
     let files = objects.len() + pieces.len();
     repository.delete(objects.into_keys().chain(pieces).collect()).await?;
-    if backups + files > 0 {
-        info!(backups, files, "deleted expired backup files");
+    if files > 0 {
+        info!(files, "deleted unreferenced backup files");
     }
     Ok(())
 }

@@ -11,10 +11,11 @@ use galoo_node::{
     access::{AuditEntry, Client},
 };
 use galoo_proto::{
+    ClusterVersion,
     backup::{
-        BackupStatus, CancelBackupRequest, CreateBackupRequest, GetBackupStatusRequest, Job, JobResult,
-        ListBackupsRequest, ListBackupsResponse, ReleaseRepositoryRequest, RepositoryRecord, Schedule,
-        SetBackupScheduleRequest, VerifyBackupsRequest, VerifyBackupsResponse,
+        BackupState, BackupStatus, CancelBackupRequest, CreateBackupRequest, DeleteBackupRequest, DeleteBackupResponse,
+        GetBackupStatusRequest, Job, JobResult, ListBackupsRequest, ListBackupsResponse, ReleaseRepositoryRequest,
+        RepositoryRecord, Schedule, SetBackupScheduleRequest, VerifyBackupsRequest, VerifyBackupsResponse,
         backup_change::Change,
         backup_server::{Backup, BackupServer},
     },
@@ -29,6 +30,7 @@ use crate::{
     Error, Result,
     peers::{self, PeerService},
     repository::{Repository, Verifier, normalized},
+    retention,
 };
 use galoo_proto::limits::GRPC_MESSAGE_BYTES_MAX;
 
@@ -101,6 +103,29 @@ async fn checked_schedule(node: &Arc<Node>, schedule: &Schedule) -> Result<Sched
     Ok(Schedule { location: prepare(node, &schedule.location).await?, bytes_per_second, ..*schedule })
 }
 
+async fn delete(node: &Node, request: &DeleteBackupRequest) -> Result<DeleteBackupResponse> {
+    let location = normalized(&request.location)?;
+    let repository = Repository::open(&location, &node.config().encryption).await?;
+    let repository = repository.owned_by(&node.identity().cluster_id, &location)?;
+    let newest = repository.backup_ids().await?.pop().unwrap_or(0);
+    let is_written = |state: &BackupState| state.job.as_ref().is_some_and(|job| job.location == location);
+
+    let meta = node.backups().meta_for_backup().await?;
+    if is_written(meta.backups()) {
+        return Err(Error::Refused(format!("a backup to {location} is running; retry later")));
+    }
+    if request.backup == newest && meta.backups().schedule.as_ref().is_some_and(|it| it.location == location) {
+        return Err(Error::Refused(format!("backup {newest} is the newest one of the schedule; take another first")));
+    }
+    let remaining = retention::delete(&repository, request.backup).await?;
+
+    // A backup that has started meanwhile may share objects with the deleted one. The next deletion removes the rest.
+    if node.backups().meta_for_backup().await?.backups().last_job_id == meta.backups().last_job_id {
+        retention::delete_unreferenced(&repository, &remaining, newest).await?;
+    }
+    Ok(DeleteBackupResponse {})
+}
+
 /// Records a call in the audit log, and converts its result. An invalid location is omitted, as it may have a secret.
 async fn audited<T, R>(
     node: &Node,
@@ -124,7 +149,7 @@ fn verification(repository: Repository, backup: Option<u64>) -> BoxStream<'stati
     let mut task = JoinSet::new();
     task.spawn(async move {
         let on_progress = |progress: &VerifyBackupsResponse| drop(sender.send_replace(progress.clone()));
-        Verifier::new(&repository, on_progress).backups(backup).await
+        repository.while_leased(async { Verifier::new(&repository, on_progress).backups(backup).await }).await
     });
     let messages = stream::unfold((task, progress, 0), |(mut task, progress, sent)| async move {
         let mut message = match tokio::time::timeout(PROGRESS_INTERVAL, task.join_next()).await {
@@ -148,8 +173,9 @@ impl Backup for BackupService {
         let create = request.get_ref();
         let started = async {
             let bytes_per_second = rate(create.bytes_per_second)?;
-            let job =
-                Job { id: 0, location: prepare(node, &create.location).await?, bytes_per_second, full: create.full };
+            let location = prepare(node, &create.location).await?;
+            let is_manual = node.local().cluster_version() >= ClusterVersion::V5;
+            let job = Job { id: 0, location, bytes_per_second, full: create.full, is_manual };
             match node.backups().change_backups(Change::StartJob(job)).await {
                 Err(NodeError::InvalidState(reason)) => Err(Error::Running(reason)),
                 outcome => Ok(outcome?.job.unwrap_or_default()),
@@ -194,6 +220,16 @@ impl Backup for BackupService {
         let messages = verification(repository, Some(verify.backup).filter(|id| *id != 0));
         let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
         Ok(Response::new(messages.map(|message| message.map_err(Status::from)).take_until(stopped).boxed()))
+    }
+
+    async fn delete_backup(
+        &self,
+        request: Request<DeleteBackupRequest>,
+    ) -> Result<Response<DeleteBackupResponse>, Status> {
+        let node = self.0.node()?;
+        let DeleteBackupRequest { location, backup } = request.get_ref();
+        let deleted = delete(node, request.get_ref()).await;
+        audited(node, &request, "delete_backup", (location, &backup.to_string()), deleted).await
     }
 
     async fn set_backup_schedule(

@@ -13,11 +13,11 @@ use clap::{Args, Subcommand};
 use galoo_client::NodeChannel;
 use galoo_proto::{
     backup::{
-        BackupState, BackupStatus, CancelBackupRequest, CreateBackupRequest, GetBackupStatusRequest, Job,
-        ListBackupsRequest, ReleaseRepositoryRequest, Schedule, SetBackupScheduleRequest, VerifyBackupsRequest,
-        VerifyBackupsResponse, backup_client::BackupClient,
+        BackupState, BackupStatus, CancelBackupRequest, CreateBackupRequest, DeleteBackupRequest,
+        GetBackupStatusRequest, Job, ListBackupsRequest, ReleaseRepositoryRequest, Schedule, SetBackupScheduleRequest,
+        VerifyBackupsRequest, VerifyBackupsResponse, backup_client::BackupClient,
     },
-    duration::duration_ms,
+    duration::{duration_ms, retention_ms},
 };
 use indicatif::{HumanBytes, ProgressBar};
 use serde_json::json;
@@ -85,6 +85,18 @@ pub enum BackupCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Delete a backup, and the files that no other backup needs
+    #[command(after_help = "Example: galoo backup delete --from s3://backups/galoo --backup 1772366400000")]
+    Delete {
+        /// The repository's location
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+        /// The backup to delete
+        #[arg(long, value_name = "ID")]
+        backup: u64,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Take backups regularly, archive the log for point-in-time restores, and delete expired backups
     #[command(after_help = "Example: galoo backup schedule --to s3://backups/galoo --every 6h --keep 7d")]
     Schedule {
@@ -94,8 +106,8 @@ pub enum BackupCommand {
         /// The interval between backups
         #[arg(long, value_name = "DURATION", value_parser = duration_ms, required_unless_present = "off")]
         every: Option<u64>,
-        /// Delete all older backups in the repository, except for the newest one
-        #[arg(long, value_name = "DURATION", value_parser = duration_ms, required_unless_present = "off")]
+        /// Delete the schedule's older backups, except for the newest one; others stay until `galoo backup delete`
+        #[arg(long, value_name = "DURATION", value_parser = retention_ms, required_unless_present = "off")]
         keep: Option<u64>,
         /// Remove the schedule; existing backups stay
         #[arg(long, conflicts_with_all = ["to", "every", "keep", "bytes_per_second"])]
@@ -160,6 +172,14 @@ pub(super) async fn run(command: BackupCommand) -> Result<(), Failure> {
         }
         BackupCommand::Verify { from, backup, connection } => {
             verify(&connection, VerifyBackupsRequest { location: from, backup: backup.unwrap_or(0) }).await
+        }
+        BackupCommand::Delete { from, backup, connection } => {
+            message(connect(&connection).await?.delete_backup(DeleteBackupRequest { location: from, backup }).await)?;
+            if connection.json {
+                output::line(json!({"deleted": backup}))
+            } else {
+                output::line(format_args!("deleted backup {backup}"))
+            }
         }
         BackupCommand::Schedule { to, every, keep, off, rate, connection } => {
             let (every_ms, keep_ms) = (every.unwrap_or(0), keep.unwrap_or(0));
@@ -261,7 +281,12 @@ async fn wait(connection: &Connection, job: &Job) -> Result<(), Failure> {
     let result = state.results.into_iter().find(|result| result.job.as_ref() == Some(job));
     let result = result.ok_or_else(|| anyhow!("backup {} has ended; see `galoo backup list`", job.id))?;
     let backup = result.backup.ok_or_else(|| anyhow!("backup {} failed: {}", job.id, result.error))?;
-    show::completed(job, &backup, connection.json)
+    show::completed(job, &backup, connection.json)?;
+    if backup.omitted_games.is_empty() {
+        return Ok(());
+    }
+    Err(anyhow!("backup {} is incomplete: it lacks unavailable games: {}", job.id, backup.omitted_games.join(", "))
+        .into())
 }
 
 async fn verify(connection: &Connection, request: VerifyBackupsRequest) -> Result<(), Failure> {

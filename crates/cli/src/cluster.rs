@@ -16,6 +16,9 @@ pub enum ClusterCommand {
     /// Raise the cluster version after every node has the new binary; older binaries can no longer run afterwards
     #[command(after_help = "Example: galoo cluster upgrade")]
     Upgrade {
+        /// Confirm that every client has credentials; a cluster with users needs this outside secure mode
+        #[arg(long)]
+        require_credentials: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -30,13 +33,14 @@ pub enum ClusterCommand {
 pub(super) async fn run(command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Init { connection } => init(connection).await,
-        ClusterCommand::Upgrade { connection } => upgrade(connection).await,
+        ClusterCommand::Upgrade { require_credentials, connection } => upgrade(connection, require_credentials).await,
         ClusterCommand::ConfirmClock { connection } => confirm_clock(connection).await,
     }
 }
 
-async fn upgrade(connection: Connection) -> Result<(), Failure> {
-    let upgraded = connection.connect().await?.upgrade_cluster().await?;
+async fn upgrade(connection: Connection, require_credentials: bool) -> Result<(), Failure> {
+    let request = galoo_proto::admin::UpgradeClusterRequest { require_credentials };
+    let upgraded = connection.connect().await?.upgrade_cluster_with(request).await?;
     let (previous, version) = (upgraded.previous_version, upgraded.version);
     if connection.json {
         output::line(json!({"previous_version": previous, "cluster_version": version}))

@@ -18,8 +18,8 @@ use crate::Failure;
 const HEADING: &str = "TLS and credentials";
 
 /// How to pass credentials, for the message of a failed login.
-pub(crate) const CREDENTIALS_HINT: &str = "for a secure cluster, pass --certs-dir DIR with the operator certificate, \
-     or --ca-cert FILE with GALOO_API_KEY or with --user NAME and GALOO_PASSWORD";
+pub(crate) const CREDENTIALS_HINT: &str = "set GALOO_API_KEY, or pass --user NAME with GALOO_PASSWORD; a secure cluster \
+     also needs --ca-cert FILE, or only --certs-dir DIR with the operator certificate";
 
 /// The options of every command that connects to a node.
 #[derive(Args, Clone, Default)]

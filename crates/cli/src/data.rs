@@ -22,7 +22,7 @@ use galoo_proto::{
         ScanPlayerRequest, ShardPosition, TailRequest, TransactRequest, property_condition::Test as PropertyTest,
     },
     duration::duration_or_never_ms,
-    limits::PLAYER_ID_BYTES_MAX,
+    limits::{EVENT_TIME_UNSET, PLAYER_ID_BYTES_MAX},
     value::{
         Cell, Event, FamilyDefinition, ListAppend, Mutation, Null, PlayerWrite, Precondition, StoredEvent, Value,
         ValueKind, mutation::Change, precondition::Test, value::Kind,
@@ -30,7 +30,7 @@ use galoo_proto::{
 };
 use serde_json::json;
 
-use self::idempotency::{KeyArgs, SumArgs};
+use self::idempotency::{KeyArgs, SumArgs, write_failure};
 use super::{Connection, Failure, doubts, game_name::GameFlag, output, time};
 
 /// Returns a parser for player ids. Unlike clap's own error for invalid UTF-8, its error names the argument.
@@ -57,7 +57,7 @@ pub struct AppendArgs {
     #[arg(long, allow_negative_numbers = true, value_parser = time::any_ms)]
     time: Option<i64>,
     /// Deduplication id: the event is skipped if the player has an event with this id within the game's event id window
-    /// (24h by default)
+    /// (31d by default)
     #[arg(long, default_value = "", hide_default_value = true, value_name = "ID")]
     event_id: String,
     #[command(flatten)]
@@ -71,14 +71,15 @@ pub struct AppendArgs {
 pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
     let event = Event {
         player_id: args.player,
-        event_time_ms: args.time.unwrap_or_else(|| args.key.event_time_ms()),
+        event_time_ms: args.time.unwrap_or(EVENT_TIME_UNSET),
         event_type: args.event_type,
         properties: args.properties,
         event_id: args.event_id,
     };
     let request = AppendRequest { game: args.game.into_name(), producer: None, events: vec![event] };
     let client = args.connection.connect().await?;
-    let appended = client.append_once(request, &args.key.or_random()).await?;
+    let key = args.key.or_random();
+    let appended = client.append_once(request, &key).await.map_err(|error| write_failure(error, &key))?;
     let duplicate = appended.duplicate && args.key.is_given();
     let stored = if duplicate { 0 } else { appended.stored };
     if args.connection.json {
@@ -188,7 +189,7 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
     };
     let cells = read_cells(&args.connection.connect().await?, request).await?;
     if let Some(doubt) = doubts::about_cell(&cell).filter(|_| cells.is_empty()) {
-        doubts::warn(doubt);
+        return Err(Failure::Refused(doubt));
     }
 
     if args.connection.json {
@@ -256,11 +257,12 @@ pub struct PutArgs {
     /// Remove this value from a set
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     remove: Option<String>,
-    /// Delete the cell, the whole family (FAMILY alone), or all of the player's cells (no cell argument)
+    /// Delete the cell, the whole family (FAMILY alone), or the row (--row)
     #[arg(long)]
     delete: bool,
-    #[command(flatten)]
-    loss: crate::loss::LossArgs,
+    /// With --delete, instead of a cell: delete all of the player's cells
+    #[arg(long, requires = "delete", conflicts_with = "cell")]
+    row: bool,
     /// Apply only if the cell does not exist
     #[arg(long)]
     if_absent: bool,
@@ -273,14 +275,14 @@ pub struct PutArgs {
     /// Apply only if the cell (or the row, when deleting all cells) has this version; 0 means that it does not exist
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
-    /// Time to live of the new value: 500ms, 90s, 15m, 12h, 30d or never [default: the family's TTL]
+    /// Time to live of the new value: 500ms, 90s, 15m, 12h, 30d or never [default: the cell's own
+    /// expiry, unless VALUE replaces the cell, and otherwise the family's TTL]
     #[arg(long, value_name = "TIME", conflicts_with = "delete", value_parser = duration_or_never_ms)]
     ttl: Option<u64>,
     /// Expiry time of the new value, such as 2026-03-01T00:00:00Z, or Unix milliseconds
     #[arg(long, value_name = "TIME", conflicts_with_all = ["delete", "ttl"], value_parser = time::exact_ms)]
     expires_at: Option<u64>,
-    /// Keep the expiry of an existing cell, which every change replaces by default; --ttl and --expires-at then apply
-    /// only to a new cell
+    /// Keep the expiry of an existing cell in any case; --ttl and --expires-at then apply only to a new cell
     #[arg(long, conflicts_with = "delete")]
     keep_expiry: bool,
     /// Store an event of this type atomically with the change
@@ -303,7 +305,10 @@ pub struct PutArgs {
 fn parse_value(text: &str, kind: ValueKind) -> Result<Value, Failure> {
     let json = || serde_json::from_str::<serde_json::Value>(text).ok();
     let parsed = match kind {
-        ValueKind::Any => return Ok(guessed_value(text)),
+        ValueKind::Any => {
+            return doubts::about_value(text)
+                .map_or_else(|| Ok(guessed_value(text)), |doubt| Err(Failure::Refused(doubt)));
+        }
         ValueKind::Bool => json().and_then(|value| value.as_bool()).map(Kind::Bool),
         ValueKind::Int => text.parse().ok().map(Kind::Int),
         ValueKind::Float => text.parse().ok().map(Kind::Float),
@@ -347,7 +352,14 @@ fn mutation(args: &PutArgs, kind: ValueKind, family: String, qualifier: String) 
     let null = i32::from(Null::Null);
     let change = if args.delete {
         match (family.as_str(), qualifier.as_str()) {
-            ("", "") => Change::DeleteRow(null),
+            _ if args.row => Change::DeleteRow(null),
+            // An unset shell variable in place of the cell or its qualifier must not widen the deletion.
+            ("", _) => return Err(Failure::Refused("no cell is named; to delete all cells, pass --row".to_owned())),
+            (_, "") if args.cell.as_ref().is_some_and(|cell| cell.ends_with(':')) => {
+                return Err(Failure::Refused(format!(
+                    "the qualifier is empty; to delete the whole family, pass {family}"
+                )));
+            }
             (_, "") => Change::DeleteFamily(null),
             _ => Change::Delete(null),
         }
@@ -394,11 +406,10 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
         let families = client.list_families(&args.game).await?;
         kind = families.iter().find(|declared| declared.name == family).map_or(kind, FamilyDefinition::kind);
     }
-    if let Some(doubt) = args.value.as_deref().filter(|_| kind == ValueKind::Any).and_then(doubts::about_value) {
-        doubts::warn(doubt);
-    }
     if args.expires_at.is_some_and(|expires_ms| expires_ms.cast_signed() <= now_ms()) {
-        doubts::warn("--expires-at is in the past, so a value with this expiry cannot be read");
+        return Err(Failure::Refused(
+            "--expires-at is in the past, which would delete the cell; use --delete".to_owned(),
+        ));
     }
 
     let equals = args.if_equals.as_deref().map(|value| parse_value(value, kind)).transpose()?;
@@ -410,7 +421,7 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
     let preconditions = test.map(condition).into_iter().collect();
     let event = args.event.as_ref().map(|event_type| Event {
         player_id: args.player.clone(),
-        event_time_ms: args.key.event_time_ms(),
+        event_time_ms: EVENT_TIME_UNSET,
         event_type: event_type.clone(),
         properties: args.properties.clone(),
         event_id: String::new(),
@@ -418,16 +429,6 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Failure> {
     let mutations = vec![mutation(&args, kind, family.clone(), qualifier.clone())?];
     let game = args.game.into_name();
     let player_id = args.player;
-    // An unset shell variable in place of the cell would otherwise delete the row unnoticed.
-    if matches!(mutations[0].change, Some(Change::DeleteRow(_))) {
-        let request = GetRequest { game: game.clone(), player_id: player_id.clone(), ..Default::default() };
-        let count = client.get(request).await.ok().map(|cells| cells.len());
-        if count != Some(0) {
-            let count = count.map(|count| format!(" {count}")).unwrap_or_default();
-            let lost = format!("no cell was named, so this deletes all{count} cells of player {player_id}");
-            args.loss.announce(&lost, true).await;
-        }
-    }
     let events = event.into_iter().collect();
     let writes = vec![PlayerWrite { player_id, preconditions, mutations, events }];
     let request = TransactRequest { game, writes, idempotency_key: args.key.or_random(), ..args.sums.marks() };
@@ -477,7 +478,7 @@ pub struct ScanArgs {
 /// Parses a `--where` condition.
 fn condition(text: &str) -> Result<PropertyCondition, String> {
     if let Some(doubt) = doubts::about_condition(text) {
-        doubts::warn(doubt);
+        return Err(doubt);
     }
 
     let null = i32::from(Null::Null);
@@ -523,7 +524,7 @@ fn print_events(events: &[StoredEvent], json: bool) -> std::io::Result<()> {
 pub(super) async fn scan(args: ScanArgs) -> Result<(), Failure> {
     let client = args.connection.connect().await?;
     let (from_ms, to_ms) = (args.from, args.to);
-    doubts::check_range(from_ms, to_ms);
+    doubts::check_range(from_ms, to_ms)?;
     let filter = Some(EventFilter { from_ms, to_ms, event_types: args.event_types, properties: args.conditions });
     let projection = args.properties.map(|properties| Projection { properties });
     let mut pages = match args.player {

@@ -1,9 +1,8 @@
 //! `galoo family`: declares, alters, tracks, lists and drops the column families of player state.
 
-use clap::{ArgGroup, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use galoo_proto::{
-    changes::RETENTION_MS_DEFAULT,
-    duration::{duration_ms, duration_or_never_ms, duration_text},
+    duration::{duration_text, retention_ms, retention_or_never_ms},
     limits::CELL_VERSIONS_MAX,
     value::{FamilyDefinition, ValueKind},
 };
@@ -12,55 +11,32 @@ use serde_json::json;
 use super::{
     Connection, Failure,
     game_name::{Destructive, GameFlag},
-    loss::LossArgs,
     output,
 };
 
 #[derive(Subcommand)]
 pub enum FamilyCommand {
-    /// Declare a column family or replace its declaration; applies to later writes
+    /// Declare a column family, or change the given options of its declaration; applies to later writes
     #[command(after_help = "Example: galoo family set --game rpg inventory --versions 3 --ttl 30d --kind int")]
     Set {
         /// Family name, 1 to 64 bytes
         #[arg(value_parser = crate::doubts::family)]
         name: String,
-        /// Number of versions to keep per cell
-        #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(CELL_VERSIONS_MAX)))]
-        versions: u32,
-        /// Time to live of written values: 500ms, 90s, 15m, 12h, 30d [default: never]
-        #[arg(long, value_name = "TIME", value_parser = duration_ms)]
-        ttl: Option<u64>,
-        /// Kind of the values, which `galoo put` uses to parse its input
-        #[arg(long, default_value = "any")]
-        kind: Kind,
-        /// Track the family's changes and retain them for this long; without it, tracking stops
-        #[arg(long, value_name = "TIME", value_parser = duration_ms)]
-        track: Option<u64>,
         #[command(flatten)]
-        loss: LossArgs,
+        options: Options,
         #[command(flatten)]
         game: GameFlag,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change the given options of a declared family, and keep the others; applies to later writes
+    /// Like set, but fail unless the family is declared
     #[command(after_help = "Example: galoo family alter --game rpg inventory --ttl 30d")]
-    #[command(group = ArgGroup::new("options").required(true).multiple(true))]
+    #[command(group = ArgGroup::new("change").required(true).multiple(true).args(["versions", "ttl", "kind", "track"]))]
     Alter {
         /// Family name
         name: String,
-        /// Number of versions to keep per cell
-        #[arg(long, group = "options", value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(CELL_VERSIONS_MAX)))]
-        versions: Option<u32>,
-        /// Time to live of written values: 500ms, 90s, 15m, 12h, 30d or never
-        #[arg(long, group = "options", value_name = "TIME", value_parser = duration_or_never_ms)]
-        ttl: Option<u64>,
-        /// Kind of the values, which `galoo put` uses to parse its input
-        #[arg(long, group = "options")]
-        kind: Option<Kind>,
-        /// Track the family's changes and retain them for this long
-        #[arg(long, group = "options", value_name = "TIME", value_parser = duration_ms)]
-        track: Option<u64>,
+        #[command(flatten)]
+        options: Options,
         #[command(flatten)]
         game: GameFlag,
         #[command(flatten)]
@@ -70,9 +46,10 @@ pub enum FamilyCommand {
     #[command(after_help = "Example: galoo family track --game rpg inventory --retention 7d")]
     Track {
         /// Family name
+        #[arg(value_parser = crate::doubts::family)]
         name: String,
-        /// How long changes are retained [default: 1d]
-        #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+        /// How long changes are retained [default: the current retention, or 1d]
+        #[arg(long, value_name = "TIME", value_parser = retention_ms)]
         retention: Option<u64>,
         #[command(flatten)]
         game: GameFlag,
@@ -107,6 +84,34 @@ pub enum FamilyCommand {
         #[command(flatten)]
         connection: Connection,
     },
+}
+
+#[derive(Args)]
+pub struct Options {
+    /// Number of versions to keep per cell (1 in a new family)
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(CELL_VERSIONS_MAX)))]
+    versions: Option<u32>,
+    /// Time to live of written values: 500ms, 90s, 15min, 12h, 30d or never (never in a new family)
+    #[arg(long, value_name = "TIME", value_parser = retention_or_never_ms)]
+    ttl: Option<u64>,
+    /// Kind of the values, which `galoo put` uses to parse its input (any in a new family)
+    #[arg(long)]
+    kind: Option<Kind>,
+    /// Track the family's changes and retain them for this long
+    #[arg(long, value_name = "TIME", value_parser = retention_ms)]
+    track: Option<u64>,
+}
+
+impl Options {
+    fn applied_to(self, old: FamilyDefinition) -> FamilyDefinition {
+        FamilyDefinition {
+            versions_max: self.versions.unwrap_or(old.versions_max),
+            ttl_ms: self.ttl.unwrap_or(old.ttl_ms),
+            kind: self.kind.map_or(old.kind, |kind| ValueKind::from(kind).into()),
+            changes_retention_ms: self.track.unwrap_or(old.changes_retention_ms),
+            ..old
+        }
+    }
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -148,10 +153,6 @@ fn object(family: &FamilyDefinition) -> serde_json::Value {
 async fn define(game: &str, connection: &Connection, family: FamilyDefinition) -> Result<(), Failure> {
     let retention_ms = family.changes_retention_ms;
     let family = connection.connect().await?.define_family(game, family).await?;
-    if family.changes_retention_ms != retention_ms {
-        let message = format!("family {} is not tracked, because the node is too old; upgrade it", family.name);
-        return Err(Failure::Refused(message));
-    }
     if connection.json {
         return output::line(object(&family));
     }
@@ -171,65 +172,24 @@ fn undeclared(name: &str) -> Failure {
     Failure::Refused(format!("family {name:?} is not declared"))
 }
 
-/// Changes only the retention of a family's changes. 0 stops the tracking.
-async fn set_tracking(game: &str, connection: &Connection, name: String, retention_ms: u64) -> Result<(), Failure> {
-    let family = match declared(game, connection, &name).await? {
-        Some(family) => family,
-        None if retention_ms == 0 => return Err(undeclared(&name)),
-        None => FamilyDefinition { name, versions_max: 1, ..Default::default() },
-    };
-    define(game, connection, FamilyDefinition { changes_retention_ms: retention_ms, ..family }).await
-}
-
-/// States the options that a new declaration resets to their defaults.
-async fn announce_resets(old: &FamilyDefinition, new: &FamilyDefinition, loss: &LossArgs) {
-    let stops_tracking = old.changes_retention_ms > 0 && new.changes_retention_ms == 0;
-    let resets = [
-        stops_tracking.then(|| "its tracking, which deletes its unread changes".to_owned()),
-        (old.ttl_ms > 0 && new.ttl_ms == 0).then(|| format!("its expiry of {}", duration_text(old.ttl_ms))),
-        (old.versions_max > 1 && new.versions_max == 1).then(|| format!("its {} versions", old.versions_max)),
-        (old.kind() != ValueKind::Any && new.kind() == ValueKind::Any).then(|| "its kind".to_owned()),
-    ];
-    let resets: Vec<String> = resets.into_iter().flatten().collect();
-    if !resets.is_empty() {
-        let (name, resets) = (&old.name, resets.join("; "));
-        let lost = format!("family {name} loses {resets}. `galoo family alter` changes only the given options");
-        loss.announce(&lost, stops_tracking).await;
-    }
-}
-
 pub(super) async fn run(command: FamilyCommand) -> Result<(), Failure> {
     match command {
-        FamilyCommand::Set { name, versions, ttl, kind, track, loss, game, connection } => {
-            let family = FamilyDefinition {
-                name,
-                versions_max: versions,
-                ttl_ms: ttl.unwrap_or(0),
-                kind: ValueKind::from(kind).into(),
-                changes_retention_ms: track.unwrap_or(0),
-                ..Default::default()
-            };
-            // Credentials that may declare a family need not be able to list them.
-            if let Ok(Some(old)) = declared(&game, &connection, &family.name).await {
-                announce_resets(&old, &family, &loss).await;
-            }
-            define(&game, &connection, family).await
+        FamilyCommand::Set { name, options, game, connection } => {
+            let old = declared(&game, &connection, &name).await?.unwrap_or_else(|| FamilyDefinition::undeclared(&name));
+            define(&game, &connection, options.applied_to(old)).await
         }
-        FamilyCommand::Alter { name, versions, ttl, kind, track, game, connection } => {
+        FamilyCommand::Alter { name, options, game, connection } => {
             let old = declared(&game, &connection, &name).await?.ok_or_else(|| undeclared(&name))?;
-            let family = FamilyDefinition {
-                versions_max: versions.unwrap_or(old.versions_max),
-                ttl_ms: ttl.unwrap_or(old.ttl_ms),
-                kind: kind.map_or(old.kind, |kind| ValueKind::from(kind).into()),
-                changes_retention_ms: track.unwrap_or(old.changes_retention_ms),
-                ..old
-            };
-            define(&game, &connection, family).await
+            define(&game, &connection, options.applied_to(old)).await
         }
         FamilyCommand::Track { name, retention, game, connection } => {
-            set_tracking(&game, &connection, name, retention.unwrap_or(RETENTION_MS_DEFAULT)).await
+            let old = declared(&game, &connection, &name).await?.unwrap_or_else(|| FamilyDefinition::undeclared(&name));
+            define(&game, &connection, old.tracked(retention)).await
         }
-        FamilyCommand::Untrack { name, game, connection } => set_tracking(&game, &connection, name, 0).await,
+        FamilyCommand::Untrack { name, game, connection } => {
+            let old = declared(&game, &connection, &name).await?.ok_or_else(|| undeclared(&name))?;
+            define(&game, &connection, old.tracked(Some(0))).await
+        }
         FamilyCommand::List { game, connection } => {
             let families = connection.connect().await?.list_families(&game).await?;
             if connection.json {

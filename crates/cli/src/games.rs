@@ -7,12 +7,12 @@ use galoo_client::Client;
 use galoo_proto::{
     access::{Subject, subject::Kind},
     admin::{AlterGameRequest, ConfigureGameRequest, Game, StatusResponse},
-    duration::{duration_ms, duration_text},
+    duration::{duration_ms, duration_text, retention_ms, retention_or_never_ms},
     limits::EVENT_ID_WINDOW_MS_DEFAULT,
 };
 use serde_json::json;
 
-use self::retention::{LARGE_EVENTS, Retention};
+use self::retention::LARGE_EVENTS;
 use super::{
     Connection, Failure, access,
     game_name::{Destructive, GameAnd},
@@ -35,7 +35,7 @@ pub enum GameCommand {
         /// Number of shards, 1 to 1024 [default: 8]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         shards: u32,
-        /// Replicas per shard: 1, 3 or 5 [default: 3, or 1 on a single node]
+        /// Replicas per shard: 1, 3 or 5 [default: 3, or 1 until the cluster has three nodes]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         replicas: u32,
         /// Number of Raft groups; the shards of a group share a log, a leader and nodes [default: one per shard, at
@@ -50,19 +50,19 @@ pub enum GameCommand {
     Alter {
         #[command(flatten)]
         target: GameAnd<(), Destructive>,
-        /// Delete events this long after their event time: 90s, 15min, 12h, 30d or never. A time in m (minutes) that
-        /// would delete events older than a day starts a day later, unless --now is given
-        #[arg(long, value_name = "TIME", value_parser = Retention::parse)]
+        /// Delete events this long after their event time: 90s, 15min, 12h, 30d or never
+        #[arg(long, value_name = "TIME", value_parser = retention_or_never_ms)]
         #[arg(required_unless_present_any = ["event_id_window", "history_retention", "replicas", "protected", "leader_zone"])]
-        retention: Option<Retention>,
-        /// How long event ids are remembered for deduplication: 15m, 12h, up to 31d (24h in a new game)
+        retention: Option<u64>,
+        /// How long event ids and idempotency keys are remembered: 15min, 12h, up to 31d (in a new game, 31d for ids
+        /// and 24h for keys)
         #[arg(long, value_name = "TIME", value_parser = duration_ms)]
         event_id_window: Option<u64>,
-        /// How long past player state stays available for history, rollback and AS OF reads: 15m, 12h, 30d, or default
-        /// (the nodes' setting storage.history_ms)
+        /// How long past player state stays available for history, rollback and AS OF reads: 15min, 12h, 30d, or
+        /// default (the nodes' setting storage.history_ms)
         #[arg(long, value_name = "DURATION", value_parser = duration_or_default_ms)]
         history_retention: Option<u64>,
-        /// Replicas per shard: 1, 3 or 5; waits until every shard has them, unless the cluster has too few nodes
+        /// Replicas per shard: 1, 3 or 5; waits until every shard has them, unless too few nodes are reachable
         #[arg(long, value_name = "N")]
         replicas: Option<u32>,
         /// Do not wait for the replicas; the change continues in the cluster
@@ -123,7 +123,7 @@ fn window_ms(game: &Game) -> u64 {
 
 /// Parses a duration into milliseconds, or `default` as 0.
 fn duration_or_default_ms(text: &str) -> Result<u64, String> {
-    if text == "default" { Ok(0) } else { duration_ms(text).map_err(|expected| format!("{expected}, or default")) }
+    if text == "default" { Ok(0) } else { retention_ms(text).map_err(|expected| format!("{expected}, or default")) }
 }
 
 fn history_text(game: &Game) -> String {
@@ -188,18 +188,15 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
             let name = target.game().to_owned();
             let client = connection.connect().await?;
             let configure = |protected, leader_zone| {
-                let request = ConfigureGameRequest { game: name.clone(), protected, leader_zone, ..Default::default() };
+                let request = ConfigureGameRequest { game: name.clone(), protected, leader_zone };
                 client.configure_game(request)
             };
             // Protection is removed first and added last, so that one command can also shorten a retention.
             if protected == Some(false) || leader_zone.is_some() {
                 configure(protected.filter(|protected| !protected), leader_zone).await?;
             }
-            let mut events_retention_ms = retention.map(|retention| retention.ms);
-            if let Some(retention) = retention
-                && retention.guard(&client, &name, &loss).await?.is_some()
-            {
-                events_retention_ms = None;
+            if let Some(retention_ms) = retention {
+                retention::announce(&client, &name, retention_ms, &loss).await?;
             }
             if let Some(history_retention_ms) = history_retention {
                 client.set_history_retention(&name, history_retention_ms).await?;
@@ -209,8 +206,11 @@ pub(super) async fn run(command: GameCommand) -> Result<(), Failure> {
                 None => None,
             };
             // The system game permits no change but that of its replicas.
-            let alter =
-                AlterGameRequest { name: name.clone(), events_retention_ms, event_id_window_ms: event_id_window };
+            let alter = AlterGameRequest {
+                name: name.clone(),
+                events_retention_ms: retention,
+                event_id_window_ms: event_id_window,
+            };
             let mut game = match resized.as_ref().and_then(|resized| resized.game.clone()) {
                 Some(game) if retention.is_none() && event_id_window.is_none() => game,
                 _ => client.alter_game(alter).await?,

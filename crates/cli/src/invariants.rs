@@ -12,7 +12,7 @@ use super::{
 
 #[derive(Subcommand)]
 pub enum InvariantCommand {
-    /// Declare an invariant or replace the one with this name; stored values are not checked
+    /// Declare an invariant, or change the given options of the one with this name; fails if a stored value violates it
     #[command(after_help = "Example: galoo invariant set rpg gold --cell wallet:gold --floor 0 --conserved")]
     Set(SetArgs),
     /// List a game's invariants
@@ -56,6 +56,9 @@ pub struct SetArgs {
     /// Reject a write that changes the cell's sum over all players, unless it is marked as a source or a sink
     #[arg(long)]
     conserved: bool,
+    /// Remove the rules of an existing invariant that are not given
+    #[arg(long)]
+    replace: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -78,12 +81,21 @@ fn row(invariant: Invariant) -> Vec<String> {
 
 pub(super) async fn run(command: InvariantCommand) -> Result<(), Failure> {
     match command {
-        InvariantCommand::Set(SetArgs { target, cell, floor, ceiling, conserved, connection }) => {
+        InvariantCommand::Set(SetArgs { target, cell, floor, ceiling, conserved, replace, connection }) => {
             let (game, NameOperand { name }) = target.into_parts();
             let (family, qualifier) = cell.split_once(':').unwrap_or((cell.as_str(), ""));
-            let (family, qualifier) = (family.to_owned(), qualifier.to_owned());
-            let invariant = Invariant { name, family, qualifier, floor, ceiling, conserved };
-            connection.connect().await?.set_invariant(&game, invariant.clone()).await?;
+            let client = connection.connect().await?;
+            let declared = client.list_invariants(&game).await?;
+            let old = declared.into_iter().find(|old| old.name == name && !replace).unwrap_or_default();
+            let invariant = Invariant {
+                name,
+                family: family.to_owned(),
+                qualifier: qualifier.to_owned(),
+                floor: floor.or(old.floor),
+                ceiling: ceiling.or(old.ceiling),
+                conserved: conserved || old.conserved,
+            };
+            client.set_invariant(&game, invariant.clone()).await?;
             if connection.json {
                 output::line(object(&invariant))
             } else {

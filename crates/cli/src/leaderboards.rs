@@ -7,7 +7,7 @@ use galoo_proto::{
         LeaderboardEntry, PlayerScore, ReadLeaderboardRequest,
         read_leaderboard_request::{Among, Around, Page, Query, Top},
     },
-    duration::{duration_ms, duration_text},
+    duration::{duration_text, retention_ms},
     leaderboard::TOP_LIMIT_MAX,
     value::{Leaderboard, Value, leaderboard},
 };
@@ -138,7 +138,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "FAMILY:QUALIFIER", required_unless_present = "family")]
     cell: Option<String>,
     /// Instead of --cell: every cell of this family is a score, and its qualifier is the partition
-    #[arg(long, conflicts_with_all = ["cell", "partition_by"])]
+    #[arg(long, conflicts_with_all = ["cell", "partition_by"], value_parser = crate::doubts::family)]
     family: Option<String>,
     /// Rank players separately for each value of this cell
     #[arg(long, value_name = "FAMILY:QUALIFIER")]
@@ -159,7 +159,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "TIME", value_parser = crate::time::any_ms, required_if_eq("period", "season"))]
     season_start: Option<i64>,
     /// Length of each season: 90s, 15m, 12h, 30d
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms, required_if_eq("period", "season"))]
+    #[arg(long, value_name = "DURATION", value_parser = retention_ms, required_if_eq("period", "season"))]
     season_length: Option<u64>,
     /// Number of periods to retain, including the current one; at most 100 [default: 10]
     #[arg(long, value_name = "COUNT", requires = "period", value_parser = clap::value_parser!(u32).range(1..))]

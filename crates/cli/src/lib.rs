@@ -217,9 +217,12 @@ pub enum Failure {
     /// The input is invalid or conflicts with the current state, or access is denied (exit code 3).
     #[error("{0}")]
     Refused(String),
-    /// The cluster is unavailable or the outcome is unknown (exit code 4).
+    /// The cluster is unavailable, and the command is safe to repeat (exit code 4).
     #[error("{0}")]
     Unreachable(String),
+    /// A write may have been applied, and repeating the same command could apply it twice (exit code 5).
+    #[error("{0}")]
+    OutcomeUnknown(String),
     /// The reader closed standard output. The command exits silently with code 0.
     #[error("standard output was closed")]
     BrokenPipe,
@@ -269,6 +272,7 @@ impl Failure {
             Self::Failed(_) => 1,
             Self::Refused(_) => 3,
             Self::Unreachable(_) => 4,
+            Self::OutcomeUnknown(_) => 5,
             Self::BrokenPipe => 0,
             Self::Check(code) => *code,
         }

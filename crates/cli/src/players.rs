@@ -1,6 +1,6 @@
 //! `galoo player`: shows the history of a player's state, and rolls it back.
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::TypedValueParser};
 use galoo_proto::{
     Hlc,
     admin::{
@@ -68,7 +68,7 @@ pub struct RollbackArgs {
     #[arg(long, value_name = "TIME", value_parser = time::exact_ms)]
     to: u64,
     /// Restore only this family
-    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new().try_map(|name| crate::doubts::family(&name)))]
     family: Option<String>,
     /// Print the differences and change nothing
     #[arg(long)]
@@ -199,7 +199,7 @@ async fn rollback(args: RollbackArgs) -> Result<(), Failure> {
         idempotency_key: key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())),
     };
     let response = client.rollback_player(request.clone()).await.map_err(|error| match Failure::from(error) {
-        Failure::Unreachable(message) => Failure::Unreachable(format!(
+        Failure::Unreachable(message) => Failure::OutcomeUnknown(format!(
             "{message}; to retry safely, repeat the command with --idempotency-key {}",
             request.idempotency_key
         )),

@@ -81,10 +81,11 @@ async fn export_state(client: &Client, request: ExportStateRequest) -> Result<()
         output::printed(std::io::stdout().write_all(text.as_bytes()))?;
     }
     if incomplete_rows > 0 {
-        output::stderr_line(format_args!(
-            "warning: the export omits the internal cells of {}, such as Redis keys; a backup has them",
+        return Err(Failure::Failed(anyhow::anyhow!(
+            "the export is incomplete: it cannot hold the Redis keys of {}. Take a backup, or name the families to \
+             export with --family",
             galoo_import::counted(incomplete_rows, "row")
-        ));
+        )));
     }
     Ok(())
 }

@@ -59,7 +59,7 @@ pub(super) async fn run(command: RollupCommand) -> Result<(), Failure> {
     match command {
         RollupCommand::List { game, connection } => list(&game, &connection).await,
         RollupCommand::Verify { table, game, from, to, connection } => {
-            crate::doubts::check_range(from, to);
+            crate::doubts::check_range(from, to)?;
             verify(VerifyRollupRequest { game: game.into_name(), table, from_ms: from, to_ms: to }, &connection).await
         }
         RollupCommand::Watch { table, game, from, connection } => {

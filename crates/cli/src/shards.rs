@@ -119,7 +119,9 @@ pub(super) async fn shard(command: ShardCommand) -> Result<(), Failure> {
             let mut shards = connection.connect().await?.status().await?.shards;
             shards.retain(|shard| game.as_ref().is_none_or(|game| shard.game == *game));
             if let Some(game) = game.filter(|_| shards.is_empty()) {
-                crate::doubts::warn(format_args!("game {game:?} has no shards; `galoo game list` shows the games"));
+                return Err(Failure::Refused(format!(
+                    "game {game:?} has no shards; `galoo game list` shows the games"
+                )));
             }
             if connection.json {
                 return output::line(Value::from(shards.iter().map(shard_json).collect::<Vec<_>>()));

@@ -74,7 +74,8 @@ fn failure(error: tokio_postgres::Error) -> Failure {
 /// Maps a server error to a [`Failure`] by its SQLSTATE class.
 fn failure_of(sqlstate: &str, message: String) -> Failure {
     match sqlstate.get(..2) {
-        // Connection exception, unknown outcome, insufficient resources or operator intervention: a retry may succeed.
+        _ if sqlstate == "40003" => Failure::OutcomeUnknown(message),
+        // Connection exception, rolled back, insufficient resources or operator intervention: a retry may succeed.
         Some("08" | "40" | "53" | "57") => Failure::Unreachable(message),
         // System error or internal error.
         Some("58" | "XX") => Failure::Failed(anyhow!(message)),
@@ -101,7 +102,12 @@ impl Session {
     pub(super) async fn query(&self, statement: &str, rows_max: usize) -> Result<Rows, Failure> {
         let (mut header, mut rows) = Rows::default();
         let mut messages = Box::pin(self.client.simple_query_raw(statement).await.map_err(failure)?);
-        while let Some(message) = messages.try_next().await.map_err(failure)? {
+        // Without an answer from the server, the statement may have been committed.
+        let unanswered = |error: tokio_postgres::Error| match error.as_db_error() {
+            Some(_) => failure(error),
+            None => Failure::OutcomeUnknown(format!("{error}; if the statement writes, check whether it took effect")),
+        };
+        while let Some(message) = messages.try_next().await.map_err(unanswered)? {
             if rows.len() > rows_max {
                 return Err(Failure::Refused(format!("a result has more than {rows_max} rows; add a LIMIT")));
             }
@@ -186,10 +192,9 @@ impl Session {
             match entered(&mut text, &line) {
                 InputState::Incomplete => {}
                 InputState::Complete => {
-                    // The history is saved to a file, which must not hold a webhook's secret, headers or templates.
+                    // The history is saved to a file, which must not hold a password, or a webhook's URL and secrets.
                     let lower = text.to_ascii_lowercase();
-                    let has_secret = ["secret", "headers", "body"].into_iter().any(|option| lower.contains(option));
-                    if !(lower.contains("webhook") && has_secret) {
+                    if !["password", "webhook"].into_iter().any(|word| lower.contains(word)) {
                         let _ = editor.add_history_entry(text.trim());
                     }
                     match self.run(&text).await {
@@ -321,15 +326,16 @@ mod tests {
 
     #[test]
     fn an_error_has_the_exit_code_of_its_class() {
-        for (code, sqlstates) in [
-            (1, ["XX000", "XX001", "58030"]),
-            (3, ["42601", "25006", "3D000"]),
-            (4, ["57P03", "53200", "40003"]),
-            (4, ["57014", "57P01", "08006"]),
-        ] {
+        for (code, sqlstates) in
+            [(1, ["XX000", "XX001", "58030"]), (3, ["42601", "25006", "3D000"]), (4, ["57P03", "53200", "57014"])]
+        {
             for sqlstate in sqlstates {
                 assert_eq!(failure_of(sqlstate, String::new()).exit_code(), code, "{sqlstate}");
             }
         }
+        assert_eq!(
+            ["57P01", "08006", "40003"].map(|sqlstate| failure_of(sqlstate, String::new()).exit_code()),
+            [4, 4, 5]
+        );
     }
 }

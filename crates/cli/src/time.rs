@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime};
 
-use crate::{doubts, output};
+use crate::output;
 
 /// The Unix times in seconds from 2001 to 2286. As milliseconds, they are in the first months of 1970.
 const SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
@@ -48,14 +48,10 @@ fn date_doubt(ms: i64) -> Option<String> {
         .map(|_| format!("{ms} is {read_text} UTC, because times are in milliseconds; for a date, pass {meant}"))
 }
 
-/// Parses any time into Unix milliseconds. A number that is probably in seconds or a date is valid, but prints a
-/// warning.
+/// Parses any time into Unix milliseconds, except a number that is probably in seconds or a date.
 pub(crate) fn any_ms(text: &str) -> Result<i64, String> {
-    let ms = parse(text)?;
-    if let Some(doubt) = text.parse::<i64>().ok().and_then(|ms| doubt(ms).or_else(|| date_doubt(ms))) {
-        doubts::warn(doubt);
-    }
-    Ok(ms)
+    let doubt = text.parse::<i64>().ok().and_then(|ms| doubt(ms).or_else(|| date_doubt(ms)));
+    doubt.map_or_else(|| parse(text), Err)
 }
 
 /// Parses a time at which player state can have existed.
@@ -108,7 +104,8 @@ mod tests {
 
     #[test]
     fn only_events_can_have_early_times() {
-        for ms in [-1, 0, 5, 1_772_366_400] {
+        assert!(any_ms("1772366400").is_err() && any_ms("2026").is_err());
+        for ms in [-1, 0, 5] {
             assert_eq!(any_ms(&ms.to_string()), Ok(ms));
             assert!(recent_ms(&ms.to_string()).is_err() && exact_ms(&ms.to_string()).is_err(), "{ms}");
         }

@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Args, Subcommand};
 use galoo_proto::{
     Hlc,
-    duration::{duration_ms, duration_or_never_ms, duration_text},
+    duration::{duration_or_never_ms, duration_text, retention_ms, retention_or_never_ms},
     pipes::{CleanupPolicy, PartitionStatus, Topic, TopicSettings, TopicStatus},
 };
 use serde_json::{Value, json};
@@ -59,9 +59,9 @@ pub enum TopicCommand {
 
 #[derive(Args)]
 pub struct Settings {
-    /// Delete records this long after they were stored: 90s, 15m, 12h, 30d or never (7d in a new topic, unless the
+    /// Delete records this long after they were stored: 90s, 15min, 12h, 30d or never (7d in a new topic, unless the
     /// node sets kafka.retention_ms)
-    #[arg(long, value_name = "TIME", value_parser = duration_or_never_ms)]
+    #[arg(long, value_name = "TIME", value_parser = retention_or_never_ms)]
     retention: Option<u64>,
     /// Delete a partition's oldest records above this size; 0 means no limit (0 in a new topic)
     #[arg(long, value_name = "BYTES")]
@@ -89,7 +89,7 @@ fn parse_policy(text: &str) -> Result<CleanupPolicy, String> {
 }
 
 fn duration_or_zero_ms(text: &str) -> Result<u64, String> {
-    if text == "0" { Ok(0) } else { duration_ms(text) }
+    if text == "0" { Ok(0) } else { retention_ms(text) }
 }
 
 impl Settings {

@@ -1,26 +1,32 @@
 //! `galoo user`: manages users, with their passwords, roles and rate limits.
 
-use std::io::IsTerminal;
+use std::{io::IsTerminal, path::PathBuf};
 
 use anyhow::Context;
 use clap::Subcommand;
-use galoo_auth::Verifier;
+use galoo_auth::{ApiKeyHash, Verifier};
 use galoo_proto::access::{AccessRecord, Subject, subject::Kind};
 use serde_json::json;
 use tokio::task::block_in_place;
 
-use super::{Connection, Failure, access, output};
+use super::{Connection, Failure, access, connection::Login, output};
 
 #[derive(Subcommand)]
 pub enum UserCommand {
     /// Create a user or change a user's password
     ///
-    /// The password is read from a prompt, or from the first line of a pipe. Once a user exists, every SQL client must
-    /// authenticate. In a secure cluster, a new user has no role until `galoo user grant`.
+    /// The password is read from a prompt, or from the first line of a pipe. Once a user exists, every client needs
+    /// credentials. A new user has no role until `galoo user grant`.
     #[command(after_help = "Example: galoo user set grafana < password.txt")]
     Set {
         /// User name, 1 to 63 bytes
         name: String,
+        /// Also give the user the operator role; without certificates, the first user needs it
+        #[arg(long)]
+        operator: bool,
+        /// Instead of logging in, prove access to this data directory of the node at --addr; resets a lost password
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
         #[command(flatten)]
         connection: Connection,
     },
@@ -60,7 +66,7 @@ pub enum UserCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Drop a user; in an insecure cluster, dropping the last one turns password authentication off
+    /// Drop a user; without certificates, the last operator cannot be dropped
     #[command(after_help = "Example: galoo user drop grafana")]
     Drop {
         /// User name
@@ -72,10 +78,19 @@ pub enum UserCommand {
 
 pub(super) async fn run(command: UserCommand) -> Result<(), Failure> {
     match command {
-        UserCommand::Set { name, connection } => {
+        UserCommand::Set { name, operator, data_dir, connection } => {
             // The read blocks this thread. Only the SCRAM verifier is sent, which cannot be used as the password.
             let verifier = Verifier::of(&block_in_place(|| password(&name))?);
-            connection.connect().await?.set_user(&name, &verifier.to_string()).await?;
+            let proof = data_dir.map(ResetProof::create).transpose()?;
+            let client = match &proof {
+                Some(proof) => connection.connect_as(Some(&Login::Key(proof.secret.clone()))).await?,
+                None => connection.connect().await?,
+            };
+            if operator {
+                client.set_operator(&name, &verifier.to_string()).await?;
+            } else {
+                client.set_user(&name, &verifier.to_string()).await?;
+            }
             if connection.json {
                 output::line(json!({"user": name}))
             } else {
@@ -101,6 +116,31 @@ pub(super) async fn run(command: UserCommand) -> Result<(), Failure> {
                 output::line(format_args!("dropped user {name}"))
             }
         }
+    }
+}
+
+/// A key that one node accepts for setting a user, while a file in its data directory exists.
+struct ResetProof {
+    secret: String,
+    file: PathBuf,
+}
+
+impl ResetProof {
+    fn create(data_dir: PathBuf) -> Result<Self, Failure> {
+        let (secret, hash) = ApiKeyHash::generate();
+        let file = data_dir.join(hash.reset_file_name());
+        let written = std::fs::metadata(data_dir.join("node.json")).and_then(|_| std::fs::write(&file, ""));
+        written.map_err(|error| {
+            Failure::Refused(format!("cannot use the data directory {}: {error}", data_dir.display()))
+        })?;
+        Ok(Self { secret, file })
+    }
+}
+
+impl Drop for ResetProof {
+    fn drop(&mut self) {
+        // A file that remains is harmless, because its secret ends with this process.
+        let _ = std::fs::remove_file(&self.file);
     }
 }
 

@@ -302,8 +302,10 @@ impl MetaState {
         }
         let (outcome, mut changes) = match command.body {
             None => (MetaOutcome::default(), Vec::new()),
-            Some(Body::CreateGame(create)) => self.create_game(create, &[]),
-            Some(Body::CreatePlacedGame(placed)) => self.create_game(placed.game.unwrap_or_default(), &placed.groups),
+            Some(Body::CreateGame(create)) => self.create_game(create, &[], 0),
+            Some(Body::CreatePlacedGame(placed)) => {
+                self.create_game(placed.game.unwrap_or_default(), &placed.groups, placed.wanted_replicas)
+            }
             Some(Body::SetGameReplicas(set)) => self.set_game_replicas(&set),
             Some(Body::DeclareEntityKind(declare)) => self.declare_entity_kind(declare),
             Some(Body::DropEntityKind(drop)) => self.drop_entity_kind(&drop),

@@ -74,7 +74,13 @@ fn commands() -> Vec<Vec<u8>> {
     };
     let view = |name: &str, reads: &[&str]| {
         let reads = reads.iter().map(|read| (*read).to_owned()).collect();
-        let view = ViewDefinition { name: name.into(), query: "SELECT 1 AS one".into(), reads, is_metric: true };
+        let view = ViewDefinition {
+            name: name.into(),
+            query: "SELECT 1 AS one".into(),
+            reads,
+            is_metric: true,
+            has_zoned_times: false,
+        };
         Body::CreateView(CreateView { game: game(), view: Some(view), replace: true })
     };
     let user = |name: &str, exists| {
@@ -101,8 +107,13 @@ fn commands() -> Vec<Vec<u8>> {
     let invariant = galoo_proto::value::Invariant { name, family: cells, floor: Some(0), ..Default::default() };
     let ranges = vec![PublishedRange { start: 0, seq: 7 }, PublishedRange { start: 1 << 63, seq: 9 }];
     let published = PublishedTable { location: "lake/sc2".into(), ranges, published_ms: 1_767_225_600_000 };
-    let table =
-        LookupTable { name: "items".into(), revision: 7, definition: "{}".into(), rows: vec![1, 2], parts: Vec::new() };
+    let table = LookupTable {
+        name: "items".into(),
+        revision: 7,
+        definition: "{}".into(),
+        rows: vec![1, 2],
+        ..Default::default()
+    };
     let changes = vec![LookupChange { name: "items".into(), expected_revision: 0, table: Some(table) }];
     let leaderboard = |name: &str| {
         use galoo_proto::value::leaderboard::{Mode, Order, Period};
@@ -168,7 +179,7 @@ fn commands() -> Vec<Vec<u8>> {
         hold_ms: 2,
         recover_ms: 3,
         webhook: Some(webhook),
-        max_staleness_ms: 0,
+        ..Default::default()
     };
     let files = pipes::Files { location: "out".into(), format: 1, flush_bytes: 7, flush_ms: 8 };
     let sink = pipes::Sink {
@@ -183,6 +194,7 @@ fn commands() -> Vec<Vec<u8>> {
         Body::CreatePlacedGame(meta::CreatePlacedGame {
             game: Some(CreateGame { name: "placed".into(), shards: 2, replicas: 3, groups: 0 }),
             groups: vec![meta::GroupNodes { nodes: nodes.to_vec() }],
+            wanted_replicas: 0,
         })
     };
     let bodies = [
@@ -399,8 +411,10 @@ fn ingest_policy() -> meta::IngestPolicy {
         past_ms_max: Some(5),
         future_ms_max: Some(6),
         geoip: true,
+        quarantines_by_default: false,
     };
-    let purchase = meta::EventType { name: "purchase".into(), properties: vec![price], action: 4 };
+    let purchase =
+        meta::EventType { name: "purchase".into(), properties: vec![price], action: 4, ..Default::default() };
     meta::IngestPolicy { revision: 1, id: 7, event_types: vec![purchase], rules: vec![rule], settings: Some(settings) }
 }
 

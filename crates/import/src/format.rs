@@ -16,7 +16,7 @@ use std::{borrow::Cow, io::Read, str::FromStr};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-pub use self::cells::{DecimalMark, Sampled};
+pub use self::cells::{Cell, Column, DecimalMark, trimmed};
 use crate::{
     detect::{SAMPLE_LINES_MAX, detect},
     identity::PREFIX_BYTES_MAX,

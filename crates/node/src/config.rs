@@ -46,8 +46,6 @@ pub struct Config {
     pub balance: bool,
     /// A node that is unreachable for this long is considered dead, and its replicas are replaced.
     pub replace_after: Duration,
-    /// Whether a request for more replicas than the cluster can provide fails, instead of succeeding with a warning.
-    pub strict_replicas: bool,
     /// How long existing credentials keep working for data requests without a quorum of the meta group.
     pub credential_grace: Duration,
     /// A shard larger than this is split.
@@ -125,7 +123,6 @@ impl Config {
             join: Vec::new(),
             balance: true,
             replace_after: Duration::from_mins(10),
-            strict_replicas: false,
             credential_grace: Duration::ZERO,
             split_bytes: 16 << 30,
             split_writes: 20_000,

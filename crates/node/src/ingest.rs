@@ -20,7 +20,10 @@ mod geoip;
 pub(crate) mod policy;
 mod schema;
 
-pub use self::{geoip::GeoIp, policy::action_name};
+pub use self::{
+    geoip::GeoIp,
+    policy::{action_name, declared_action},
+};
 pub use crate::writes::{
     quarantine::{QuarantinePages, QuarantinedEvent},
     violations::ViolationCount,

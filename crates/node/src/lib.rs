@@ -49,6 +49,7 @@ pub mod service;
 mod subscriptions;
 mod writes;
 
+pub use galoo_objects::make_new_files_private;
 pub use galoo_storage::deletion::plan::EventChange;
 
 pub use self::{

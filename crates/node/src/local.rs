@@ -2,6 +2,7 @@
 //!
 //! Nothing here waits for a quorum. The components that do are built on this one.
 
+mod credentials;
 mod open;
 mod removal;
 mod version;
@@ -63,6 +64,7 @@ use crate::{
 pub struct LocalNode {
     identity: Identity,
     config: Config,
+    keyless_clients: credentials::KeylessClients,
     engine: Arc<dyn Engine>,
     log: Arc<SharedLog>,
     files: Arc<SegmentFiles>,

@@ -5,6 +5,7 @@ pub(crate) mod append;
 pub(crate) mod blocked_aliases;
 pub(crate) mod corrections;
 pub(crate) mod erasures;
+mod expiries;
 pub(crate) mod idempotency;
 pub(crate) mod latches;
 pub(crate) mod quarantine;

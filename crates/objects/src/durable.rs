@@ -14,10 +14,11 @@ use std::{
 
 use object_store::PutPayload;
 
+use crate::Readers;
+
 /// Durably creates the export directory if it is missing, and returns its canonical path.
-pub(super) fn create_root(root: &Path) -> io::Result<PathBuf> {
-    let missing = std::path::absolute(root)?.ancestors().take_while(|dir| !dir.exists()).count();
-    fs::create_dir_all(root)?;
+pub(super) fn create_root(root: &Path, readers: Readers) -> io::Result<PathBuf> {
+    let missing = readers.create_dirs(root)?;
     let root = root.canonicalize()?;
     root.ancestors().skip(1).take(missing).try_for_each(sync_dir)?;
     Ok(root)
@@ -43,8 +44,8 @@ pub(super) struct StagedFile {
 
 impl StagedFile {
     /// Starts the file `path`, which is below `root`, and creates its directories.
-    pub(super) fn create(root: PathBuf, path: PathBuf) -> io::Result<Self> {
-        fs::create_dir_all(path.parent().unwrap_or(&root))?;
+    pub(super) fn create(root: PathBuf, path: PathBuf, readers: Readers) -> io::Result<Self> {
+        readers.create_dirs(path.parent().unwrap_or(&root))?;
         let mut number = 1u64;
         loop {
             let mut name = std::ffi::OsString::from(".");
@@ -52,7 +53,10 @@ impl StagedFile {
             name.push(format!("#{number}"));
             let temporary = path.with_file_name(name);
             match File::create_new(&temporary) {
-                Ok(file) => return Ok(Self { file, root, path, temporary, is_renamed: AtomicBool::new(false) }),
+                Ok(file) => {
+                    let staged = Self { file, root, path, temporary, is_renamed: AtomicBool::new(false) };
+                    return readers.admit(&staged.temporary).map(|()| staged);
+                }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
                 Err(error) => return Err(error),
             }

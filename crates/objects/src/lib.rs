@@ -4,6 +4,7 @@ mod blocking;
 mod conditional;
 mod durable;
 pub mod encryption;
+mod modes;
 mod store;
 
 use std::{
@@ -13,8 +14,11 @@ use std::{
 
 use object_store::{ObjectStore, aws::AmazonS3Builder, path::Path};
 
-pub use self::blocking::BlockingStore;
 use self::store::DurableStore;
+pub use self::{
+    blocking::BlockingStore,
+    modes::{Readers, make_new_files_private, make_private},
+};
 
 /// A location could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +51,7 @@ impl Location {
         if let Some(bucket_path) = target.strip_prefix("s3://") {
             return Self::in_bucket(bucket_path);
         }
-        let (store, root) = local(absolute(target)?)?;
+        let (store, root) = local(absolute(target)?, Readers::Owner)?;
         Ok(Self { store, path: Path::default(), uri: format!("file://{}", root.display()) })
     }
 
@@ -83,7 +87,7 @@ fn absolute(target: &str) -> Result<&DiskPath, Error> {
 }
 
 /// Opens a directory, which is created if necessary. Returns the store and the directory's canonical path.
-pub fn local(dir: &DiskPath) -> Result<(Arc<dyn ObjectStore>, PathBuf), Error> {
-    let root = durable::create_root(dir)?;
-    Ok((Arc::new(DurableStore::local(root.clone())?), root))
+pub fn local(dir: &DiskPath, readers: Readers) -> Result<(Arc<dyn ObjectStore>, PathBuf), Error> {
+    let root = durable::create_root(dir, readers)?;
+    Ok((Arc::new(DurableStore::local(root.clone(), readers)?), root))
 }

@@ -14,7 +14,7 @@ use object_store::{
 };
 use tokio::{runtime::Handle, task::spawn_blocking};
 
-use super::{conditional, durable::StagedFile};
+use super::{Readers, conditional, durable::StagedFile};
 
 /// Local writes report neither an entity tag nor a version.
 const WRITTEN: PutResult = PutResult { e_tag: None, version: None };
@@ -25,18 +25,19 @@ pub(super) struct DurableStore {
     inner: Arc<dyn ObjectStore>,
     /// If the store is on the local disk: `inner` with its concrete type, and its root directory.
     local: Option<(Arc<LocalFileSystem>, PathBuf)>,
+    readers: Readers,
 }
 
 impl DurableStore {
     /// Opens the existing directory whose canonical path is `root`.
-    pub(super) fn local(root: PathBuf) -> Result<Self> {
+    pub(super) fn local(root: PathBuf, readers: Readers) -> Result<Self> {
         let files = Arc::new(LocalFileSystem::new_with_prefix(&root)?);
-        Ok(Self { inner: files.clone(), local: Some((files, root)) })
+        Ok(Self { inner: files.clone(), local: Some((files, root)), readers })
     }
 
     /// Wraps a store whose writes are already durable.
     pub(super) fn remote(inner: Arc<dyn ObjectStore>) -> Self {
-        Self { inner, local: None }
+        Self { inner, local: None, readers: Readers::Owner }
     }
 }
 
@@ -76,10 +77,10 @@ impl ObjectStore for DurableStore {
             PutMode::Create => true,
             PutMode::Update(_) => return Err(failed("conditional updates of local files are not supported")),
         };
-        let root = root.clone();
+        let (root, readers) = (root.clone(), self.readers);
         let path = files.path_to_filesystem(location)?;
         let write = move || {
-            let file = StagedFile::create(root, path)?;
+            let file = StagedFile::create(root, path, readers)?;
             file.write_at(&payload, 0)?;
             if must_be_new { file.commit_new() } else { file.commit() }
         };
@@ -93,9 +94,9 @@ impl ObjectStore for DurableStore {
     ) -> Result<Box<dyn MultipartUpload>> {
         let location = location.clone();
         if let Some((files, root)) = &self.local {
-            let root = root.clone();
+            let (root, readers) = (root.clone(), self.readers);
             let path = files.path_to_filesystem(&location)?;
-            let file = Arc::new(blocking(location.clone(), move || StagedFile::create(root, path)).await?);
+            let file = Arc::new(blocking(location.clone(), move || StagedFile::create(root, path, readers)).await?);
             let upload: Box<dyn MultipartUpload> = Box::new(LocalUpload { location, file, offset: 0 });
             return Ok(upload);
         }
@@ -219,7 +220,7 @@ mod tests {
     #[tokio::test]
     async fn local_files_appear_complete_and_leave_no_temporary_files() {
         let dir = tempfile::tempdir().unwrap();
-        let store = DurableStore::local(dir.path().canonicalize().unwrap()).unwrap();
+        let store = DurableStore::local(dir.path().canonicalize().unwrap(), Readers::Owner).unwrap();
         let path = Path::from("a/file");
         let file = dir.path().join("a/file");
         let mut upload = store.put_multipart(&path).await.unwrap();

@@ -35,8 +35,13 @@ const EVERY_MS_MIN: u64 = 100;
 /// Maximum interval, hold time and recovery time: 7 days.
 const DURATION_MS_MAX: u64 = 7 * 86_400_000;
 /// The limits of an evaluation. With its rows, a notification still fits a dead letter.
-const QUERY_LIMITS: QueryLimits =
-    QueryLimits { rows_max: 100, bytes_max: 12 << 10, timeout: Duration::from_secs(60), max_staleness: Duration::ZERO };
+const QUERY_LIMITS: QueryLimits = QueryLimits {
+    rows_max: 100,
+    bytes_max: 12 << 10,
+    timeout: Duration::from_secs(60),
+    max_staleness: Duration::ZERO,
+    has_zoned_times: true,
+};
 
 /// Checks an alert's settings and webhook. The caller checks its query.
 pub(crate) fn check(node: &Node, alert: &Alert) -> Result<(), NodeError> {
@@ -108,7 +113,11 @@ async fn evaluate(
     let every = Duration::from_millis(if alert.every_ms == 0 { EVERY_MS_DEFAULT } else { alert.every_ms });
     let timing = Timing { hold_ms: alert.hold_ms, recover_ms: alert.recover_ms };
     let mut machine = Machine::resume(stored.lock().await.ledger.phase());
-    let limits = QueryLimits { max_staleness: Duration::from_millis(alert.max_staleness_ms), ..QUERY_LIMITS };
+    let limits = QueryLimits {
+        max_staleness: Duration::from_millis(alert.max_staleness_ms),
+        has_zoned_times: alert.has_zoned_times,
+        ..QUERY_LIMITS
+    };
     let start = Instant::now();
     let mut due = start;
     loop {

@@ -11,8 +11,11 @@ use arrow::{
 };
 use async_trait::async_trait;
 use chrono::{DateTime, NaiveDate};
-use galoo_node::NodeError;
-use galoo_proto::pipes::{Files, Pipe, files::Format};
+use galoo_node::{Node, NodeError};
+use galoo_proto::{
+    meta::NodeState,
+    pipes::{Files, Pipe, files::Format},
+};
 use parquet::{
     arrow::ArrowWriter,
     basic::{Compression, ZstdLevel},
@@ -31,8 +34,22 @@ const FLUSH_MS_DEFAULT: u64 = 60_000;
 const FLUSH_MS_MAX: u64 = 86_400_000;
 const LOCATION_BYTES_MAX: usize = 512;
 
-/// Checks the settings that do not depend on a node. The host confines each write to its node's export directory.
-pub(crate) fn check(files: &Files) -> Result<(), NodeError> {
+/// Checks a sink's settings. The host confines each write to its node's export directory.
+pub(crate) fn check(node: &Node, files: &Files) -> Result<(), NodeError> {
+    check_settings(files)?;
+    // A sink moves between nodes, each of which would write to its own export directory.
+    let is_cluster = node.meta().nodes().filter(|member| member.state() != NodeState::NodeRemoved).count() > 1;
+    if is_cluster && !files.location.starts_with("s3://") && !files.location.starts_with('/') {
+        return Err(NodeError::InvalidRequest(format!(
+            "location {:?} is relative, so its files would be scattered over the nodes; use s3://bucket/prefix, or in \
+             SQL an absolute path in an export directory that all nodes share",
+            files.location
+        )));
+    }
+    Ok(())
+}
+
+fn check_settings(files: &Files) -> Result<(), NodeError> {
     let Files { location, format, flush_bytes, flush_ms } = files;
     let path = location.strip_prefix("s3://").unwrap_or(location);
     let is_plain = !path.contains("//") && !path.split('/').any(|part| matches!(part, "." | ".."));
@@ -213,7 +230,7 @@ mod tests {
     fn settings_are_checked() {
         let at = |location: &str| Files { location: location.to_owned(), ..Files::default() };
         for location in ["a", "a/b/", "s3://bucket", "s3://bucket/a"] {
-            assert!(check(&at(location)).is_ok(), "{location}");
+            assert!(check_settings(&at(location)).is_ok(), "{location}");
         }
         let limits = [
             Files { format: 2, ..at("a") },
@@ -221,7 +238,7 @@ mod tests {
             Files { flush_ms: FLUSH_MS_MAX + 1, ..at("a") },
         ];
         for files in ["", "/", "..", "a/../../b", "gs://a", "s3://", "s3:///a"].map(at).iter().chain(&limits) {
-            assert!(check(files).is_err(), "{files:?}");
+            assert!(check_settings(files).is_err(), "{files:?}");
         }
     }
 }

@@ -35,6 +35,8 @@ pub struct QueryLimits {
     pub timeout: Duration,
     /// The highest age of a snapshot that the query accepts.
     pub max_staleness: Duration,
+    /// Whether the query was written for event times of the type `timestamptz`.
+    pub has_zoned_times: bool,
 }
 
 /// The first rows of a query's result.

@@ -40,11 +40,18 @@ pub async fn create(node: &Arc<Node>, mut pipe: Pipe) -> Result<Pipe, NodeError>
         return Err(NodeError::PipeExists(pipe.name));
     }
     check_loop(node, &pipe)?;
+    let has_zoned_times = node.local().cluster_version() >= galoo_proto::ClusterVersion::V5;
     match &mut pipe.definition {
         Some(Definition::Source(source)) => prepare_source(node, source).await?,
         Some(Definition::Sink(sink)) => prepare_sink(node, &pipe.game, sink).await?,
-        Some(Definition::Alert(alert)) => alert::check(node, alert)?,
-        Some(Definition::Schedule(definition)) => schedule::check(node, definition)?,
+        Some(Definition::Alert(alert)) => {
+            alert.has_zoned_times = has_zoned_times;
+            alert::check(node, alert)?;
+        }
+        Some(Definition::Schedule(definition)) => {
+            definition.has_zoned_times = has_zoned_times;
+            schedule::check(node, definition)?;
+        }
         None => return Err(NodeError::InvalidRequest("a pipe needs a source, sink or alert definition".to_owned())),
     }
     Ok(redacted(node.catalog().declare_pipe(pipe).await?))
@@ -74,7 +81,7 @@ async fn prepare_sink(node: &Arc<Node>, game: &str, sink: &mut Sink) -> Result<(
     match &sink.destination {
         Some(Destination::Topic(name)) => drop(ensure_topic(node, name).await?),
         Some(Destination::Webhook(hook)) => webhook::check(node, hook, webhook::Sender::Sink)?,
-        Some(Destination::Files(location)) => files::check(location)?,
+        Some(Destination::Files(location)) => files::check(node, location)?,
         None => {
             return Err(NodeError::InvalidRequest(
                 "a sink needs a topic, a webhook or files as its destination".to_owned(),

@@ -277,6 +277,7 @@ impl Scheduler<'_> {
         }
         let owner = owner::principal(node, pipe).map_err(|reason| RunFailure::new(FailureKind::Denied, reason))?;
         let limits = QueryLimits {
+            has_zoned_times: self.schedule.has_zoned_times,
             rows_max: REPORT_ROWS_MAX,
             bytes_max: REPORT_BYTES_MAX,
             timeout: Duration::from_millis(self.schedule.timeout_ms),

@@ -67,7 +67,7 @@ pub fn check_report_template(webhook: &Webhook, columns: &[&str]) -> Result<(), 
 
 /// Removes everything from a webhook that may be a secret.
 pub(crate) fn redact(webhook: &mut Webhook) {
-    webhook.url = listed_url(webhook);
+    webhook.url = without_path(&webhook.url);
     webhook.secret.clear();
     for text in [&mut webhook.headers, &mut webhook.body, &mut webhook.resolved_body] {
         if !text.is_empty() {
@@ -76,17 +76,7 @@ pub(crate) fn redact(webhook: &mut Webhook) {
     }
 }
 
-/// Returns the URL that statuses show. A template suggests a chat service, and those put their token into the path.
-fn listed_url(webhook: &Webhook) -> String {
-    match allow::parse(&webhook.url) {
-        Ok(_) if !webhook.body.is_empty() => without_path(&webhook.url),
-        _ => shown_url(&webhook.url),
-    }
-}
-
 /// Returns the URL of a pipe's webhook as the audit log shows it, or `None` if the pipe has no webhook.
-///
-/// The path is hidden even without a template, because entries are also logged, and record rejected definitions too.
 pub fn audited_url(definition: &Definition) -> Option<String> {
     let webhook = match definition {
         Definition::Source(_) => None,
@@ -100,7 +90,7 @@ pub fn audited_url(definition: &Definition) -> Option<String> {
     webhook.map(|webhook| without_path(&webhook.url))
 }
 
-/// Returns a URL's scheme, host and port, followed by a placeholder.
+/// Returns a URL's scheme, host and port, followed by a placeholder. Many services put a token into the path.
 fn without_path(url: &str) -> String {
     match allow::parse(url) {
         Ok(url) => format!("{}/{HIDDEN}", url.origin().ascii_serialization()),

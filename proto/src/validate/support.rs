@@ -18,6 +18,14 @@ fn optional_text(field: &'static str, value: &str, bytes_max: usize) -> Result<(
 pub fn invariant(invariant: &Invariant) -> Result<(), Invalid> {
     text("invariant.name", &invariant.name, INVARIANT_NAME_BYTES_MAX)?;
     text("invariant.family", &invariant.family, FAMILY_BYTES_MAX)?;
+    if invariant.family.contains(':') {
+        let (field, value) = ("invariant.family", invariant.family.clone());
+        return Err(Invalid::Pattern {
+            field,
+            value,
+            pattern: "a family without a colon; the qualifier has its own field",
+        });
+    }
     optional_text("invariant.qualifier", &invariant.qualifier, QUALIFIER_BYTES_MAX)?;
     if invariant.floor.is_none() && invariant.ceiling.is_none() && !invariant.conserved {
         return Err(Invalid::Missing { field: "the invariant's rule (floor, ceiling or conserved)" });

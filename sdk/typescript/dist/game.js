@@ -166,8 +166,8 @@ export class Game {
     /**
      * Starts an `UPDATE`, `INSERT` or `DELETE` of player state as a job, which changes each selected row exactly once.
      *
-     * Safe to repeat: if the name exists, this returns that job and ignores the statement. Throws `already_exists` if
-     * only one of the two is a dry run.
+     * Safe to repeat: this returns the existing job. Another statement or parameter fails with SQLSTATE 42710. Throws
+     * `already_exists` if only one of the two is a dry run.
      */
     startJob(name, statement, parameters = [], options = {}) {
         return startJob(this.#transport, name, statement, parameters, options);

@@ -137,6 +137,7 @@ def table():
         ("Access", "ChangeAccess ListAccess"),
         ("Diagnostics", "Collect Verify"),
         ("Backup", "CreateBackup CancelBackup ListBackups VerifyBackups SetBackupSchedule ReleaseRepository"),
+        ("Backup", "DeleteBackup"),
         ("Backup", "GetBackupStatus"),
         ("Restore", "StartRestore GetRestore CancelRestore ResumeRetention"),
     ]:

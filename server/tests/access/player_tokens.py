@@ -15,6 +15,7 @@ from world import GAME, Identity, World, expect, expect_equal, wait_until
 
 from galoo_nodes import Cluster, run_scenarios
 
+DEVICE = "device-" + "1" * 32
 RIGHTS = {"read_families": ["wallet"], "write_families": ["save"]}
 ANN = {"game": GAME, "player_id": "ann"}
 TOKEN_METHODS = ["Append", "AppendStream", "Calls", "Mutate", "Transact", "Alias", "Get", "GetMany", "Watch"]
@@ -82,9 +83,9 @@ def http_is_limited_to_the_scope(world, backend):
     node = world.nodes[0]
     backend.call(200, "/players/ann/mutate", increment("wallet"))
     backend.call(200, "/players/ann/mutate", increment("flags"))
-    ann = Http(node, backend.issue("ann", anonymous_id="device"), ca=world.ca)
+    ann = Http(node, backend.issue("ann", anonymous_id=DEVICE), ca=world.ca)
 
-    expect_equal(ann.call(200, "/events", [event("ann"), event("device")])["stored"], 2, "own events")
+    expect_equal(ann.call(200, "/events", [event("ann"), event(DEVICE)])["stored"], 2, "own events")
     has_gold = [{"op": "exists", "family": "wallet", "qualifier": "n"}]
     ann.call(200, "/players/ann/mutate", increment("save", preconditions=has_gold))
     ann.call(200, "/transactions", {"writes": [increment("save", player_id="ann")]})
@@ -110,7 +111,7 @@ def http_is_limited_to_the_scope(world, backend):
         ("/players/ann/mutate", {"mutations": [{"op": "delete_row"}]}),
         ("/transactions", {"writes": [increment("save", player_id="ann"), increment("save", player_id="bob")]}),
         ("/players/bob/alias", {"to": "ann"}),
-        ("/players/device/alias", {"to": "bob"}),
+        (f"/players/{DEVICE}/alias", {"to": "bob"}),
         ("/changes?player_id=ann&family=flags", None),
         ("/changes?family=wallet", None),
     ]:
@@ -119,10 +120,11 @@ def http_is_limited_to_the_scope(world, backend):
     expect_equal(backend.call(200, "/players/ann")["state"], state, "the row after the denied requests")
 
     # Two players log in on one device before either has merged it.
-    bob = Http(node, backend.issue("bob", anonymous_id="device"), ca=world.ca)
-    expect(ann.call(200, "/players/device/alias", {"to": "ann"})["created"], "the merge")
-    expect("ann" not in json.dumps(bob.call(409, "/players/device/alias", {"to": "bob"})), "the other player is hidden")
-    expect_equal(backend.call(200, "/players/bob/tokens", {"anonymous_id": "device"})["anonymous_id"], None, "later")
+    bob = Http(node, backend.issue("bob", anonymous_id=DEVICE), ca=world.ca)
+    expect(ann.call(200, f"/players/{DEVICE}/alias", {"to": "ann"})["created"], "the merge")
+    conflict = bob.call(409, f"/players/{DEVICE}/alias", {"to": "bob"})
+    expect("ann" not in json.dumps(conflict), "the other player is hidden")
+    expect_equal(backend.call(200, "/players/bob/tokens", {"anonymous_id": DEVICE})["anonymous_id"], None, "later")
     events = backend.call(200, "/players/ann/events")["events"]
     expect_equal(len(events), 2, "the events after the merge and the denied requests")
 

@@ -55,7 +55,7 @@ public class Jdbc {
                 "TABLE_SCHEM", "TABLE_NAME", "TABLE_TYPE");
         check("getTables of a pattern", "[events]", () ->
                 rows(meta.getTables("clients", "public", "event_", new String[] {"TABLE", "VIEW"}), "TABLE_NAME"));
-        contains("getColumns", "events event_time timestamp", () -> meta.getColumns(null, "public", "events", "%"),
+        contains("getColumns", "events event_time timestamptz", () -> meta.getColumns(null, "public", "events", "%"),
                 "TABLE_NAME", "COLUMN_NAME", "TYPE_NAME");
         check("getColumns of a pattern", "[price 8]", () ->
                 rows(meta.getColumns("clients", null, "events", "pri%"), "COLUMN_NAME", "DATA_TYPE"));
@@ -101,15 +101,16 @@ public class Jdbc {
         String count = "SELECT count(*) FROM events WHERE ";
         query(connection, "7", "SELECT count(*) FROM (SELECT * FROM events LIMIT ?) e", 7);
         query(connection, "10", count + "player_id = ? AND price > ?", "p1", 1);
-        query(connection, "6", count + "event_time < ?", Timestamp.valueOf("2026-05-01 01:00:00"));
         query(connection, "100", count + "price = ?", new BigDecimal("1.50"));
         Array players = connection.createArrayOf("text", new String[] {"p1", "p2"});
         query(connection, "40", count + "player_id = ANY (?)", players);
         // The driver sends the JVM's zone, which is one hour east of UTC.
         OffsetDateTime midnight = OffsetDateTime.parse("2026-05-01T00:00Z");
         query(connection, "2026-05-01 01:00:00+01", "SELECT ?::text", midnight);
+        query(connection, "6", count + "event_time < ?", Timestamp.valueOf("2026-05-01 02:00:00"));
+        query(connection, "6", count + "event_time < ?", midnight.plusHours(1));
         query(connection, "2026-05-01 01:00:00.0", "SELECT timestamptz '2026-05-01 00:00Z'");
-        query(connection, "2026-05-01 00:00:00.0", "SELECT min(event_time) FROM events");
+        query(connection, "2026-05-01 01:00:00.0", "SELECT min(event_time) FROM events");
     }
 
     static void transactions(Connection connection) throws SQLException {

@@ -21,7 +21,8 @@ def psycopg_reads_and_binds():
         for _ in range(7):
             assert connection.execute(counted, ["p1"]).fetchall() == [("buy", 10), ("login", 10)]
         binary = connection.cursor(binary=True).execute("SELECT event_time, price FROM events ORDER BY event_time LIMIT 2")
-        assert binary.fetchall() == [(datetime.datetime(2026, 5, 1), None), (datetime.datetime(2026, 5, 1, 0, 10), 1.5)]
+        start = datetime.datetime(2026, 5, 1, tzinfo=datetime.UTC)
+        assert binary.fetchall() == [(start, None), (start + datetime.timedelta(minutes=10), 1.5)]
         with connection.cursor().copy("COPY (SELECT 1 AS a, 'x' AS b) TO STDOUT (FORMAT csv, HEADER)") as copy:
             assert b"".join(copy) == b"a,b\n1,x\n"
 

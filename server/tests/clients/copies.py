@@ -25,7 +25,9 @@ def compare(folder, form, expected):
     files = sorted(str(file.relative_to(folder)) for file in folder.rglob("*") if file.is_file())
     assert files == ["_copy.json"] + [f"{day}/part-0.{form}" for day in DAYS], files
     rows = f"read_{form}('{folder}/*/*', hive_partitioning = true)"
-    found = duckdb.sql(f"SELECT {COLUMNS}, date FROM {rows} ORDER BY event_time").fetchall()
+    # DuckDB's own conversion of a time with a zone needs pytz.
+    table = duckdb.sql(f"SELECT {COLUMNS}, date FROM {rows} ORDER BY event_time").to_arrow_table()
+    found = [tuple(row.values()) for row in table.to_pylist()]
     assert found == expected, f"{folder.name}: {len(found)} rows of {len(expected)}, {set(found) ^ set(expected)}"
 
 

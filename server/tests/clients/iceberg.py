@@ -4,6 +4,7 @@ Arguments: the port of the Postgres front, the table's folder, how many events i
 Spark is not asked.
 """
 
+import datetime
 import json
 import os
 import sys
@@ -32,7 +33,9 @@ with psycopg.connect(host="127.0.0.1", port=port, dbname="lake", user="galoo", a
 table = StaticTable.from_metadata(folder)
 # What readers call a column, by what it is here.
 names = {source: table.schema().find_column_name(int(field)) for field, source in json.loads(table.properties["galoo.columns"]).items()}
-expected = [{names[column]: value for column, value in zip(columns, row)} for row in rows]
+# The table's times are in UTC, and have no zone.
+plain = lambda value: value.astimezone(datetime.UTC).replace(tzinfo=None) if isinstance(value, datetime.datetime) else value
+expected = [{names[column]: plain(value) for column, value in zip(columns, row)} for row in rows]
 compare("pyiceberg", table.scan().to_arrow().to_pylist())
 one_day = "event_time >= '2026-05-02T00:00:00' and event_time < '2026-05-03T00:00:00'"
 day = [row for row in expected if row["event_time"].isoformat().startswith("2026-05-02")]

@@ -11,7 +11,7 @@ from wire import Connection
 from galoo_nodes import Cluster, expect
 
 INVALID_REPLICATION_FACTOR = 38
-WARNING = "requests 3 replicas, but topics have 1"
+REASON = "requests 3 replicas, but topics have 1"
 
 
 def create(node, topic, replicas, validate_only=False):
@@ -26,19 +26,11 @@ def main():
     with Cluster(sys.argv[1], 1, listeners=["kafka"]) as cluster:
         cluster.form()
         [node] = cluster.nodes
-        code, message = create(node, "lenient", 3)
-        expect(code == 0 and WARNING in message, f"the response: {code} {message!r}")
-        expect(WARNING in node.log(), "the log lacks the warning")
-        equal(create(node, "single", 1), (0, ""))
-
-        cluster.kill(node)
-        cluster.config.write_text("[cluster]\nstrict_replicas = true\n")
-        cluster.restart(node)
         for validate_only in [True, False]:
-            code, message = create(node, "strict", 3, validate_only)
-            expect(code == INVALID_REPLICATION_FACTOR and WARNING in message, f"the response: {code} {message!r}")
+            code, message = create(node, "three", 3, validate_only)
+            expect(code == INVALID_REPLICATION_FACTOR and REASON in message, f"the response: {code} {message!r}")
         equal([create(node, "one", 1), create(node, "default", -1)], [(0, "")] * 2)
-        equal(sorted(topic["name"] for topic in cluster.cli("topic", "list")), ["default", "lenient", "one", "single"])
+        equal(sorted(topic["name"] for topic in cluster.cli("topic", "list")), ["default", "one"])
 
 
 if __name__ == "__main__":

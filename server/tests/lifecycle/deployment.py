@@ -46,10 +46,10 @@ def eventually(check):
 class Deployment(Cluster):
     """Every client starts at the first live node. `players` are those who have not been forgotten."""
 
-    def __init__(self, binary, key_file, receiver):
+    def __init__(self, binary, key_file, copies, receiver):
         super().__init__(binary, 3, listeners=("kafka", "redis"), is_secure=True)
         self.ca, self.receiver, self.players = str(self.ca_file), receiver, list(PLAYERS)
-        self.cold, self.copies = self.scratch / "cold", self.scratch / "copies"
+        self.cold, self.copies = self.scratch / "cold", copies
         self.config.write_text(f"""{NO_BALANCER}
             [query]
             copy_folder = '{self.copies}'

@@ -8,6 +8,7 @@ After each step, every feature writes a round and compares the cluster with its 
 import contextlib
 import copy
 import secrets
+import shutil
 import sys
 import tempfile
 import threading
@@ -147,13 +148,16 @@ def main(binary, *names):
     with contextlib.ExitStack() as stack:
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         repository, key_file = str(scratch / "repository"), scratch / "galoo.keys"
+        # A cluster's file sink has an absolute path, so both clusters have their export directory in the same place.
+        copies = scratch / "copies"
+        copies.mkdir()
         key_file.touch(0o600)
         key_file.write_text(secrets.token_hex(32))
         receiver = stack.enter_context(Receiver(*reserve_ports(stack, 1)))
         threading.Thread(target=receiver.serve_forever, daemon=True).start()
         workload = Workload(names)
 
-        with Deployment(binary, key_file, receiver) as cluster:
+        with Deployment(binary, key_file, copies, receiver) as cluster:
             with step("start"):
                 cluster.form()
                 for game in GAMES:
@@ -183,8 +187,9 @@ def main(binary, *names):
 
         expect_encrypted(repository)
 
-        # The original cluster is gone, with its cold store. Only the repository knows of the erasure.
-        with Deployment(binary, key_file, receiver) as cluster:
+        # The original cluster is gone, with its cold store and its exports. Only the repository knows of the erasure.
+        shutil.rmtree(copies)
+        with Deployment(binary, key_file, copies, receiver) as cluster:
             with step("restore"):
                 cluster.form()
                 cluster.cli("backup", "restore", "--from", repository, "--backup", str(backup), node=cluster.nodes[0])

@@ -118,7 +118,7 @@ LIMIT_ROWS = {
 }
 # Dates, defaults and internal bounds, which the page does not state as numbers.
 UNCHECKED_LIMITS = """EVENT_ID_WINDOW_MS_DEFAULT EVENT_TIME_MS_MIN EVENT_TIME_MS_END EVENT_TIME_UNSET EVICTIONS_MAX
-    EXPIRES_AT_MS_MIN PEER_MESSAGE_BYTES_MAX RETENTION_DELAY_MS"""
+    EXPIRES_AT_MS_MIN KEY_WINDOW_MS_DEFAULT PEER_MESSAGE_BYTES_MAX"""
 
 BYTE_UNITS = {"": 1, " KiB": 1 << 10, " MiB": 1 << 20, " GiB": 1 << 30}
 MS_UNITS = {" second": 1_000, " minute": 60_000, " day": DAY_MS, " year": 365 * DAY_MS}

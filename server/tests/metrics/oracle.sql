@@ -101,11 +101,12 @@ SELECT cohort, count(DISTINCT player_id) AS n, coalesce(sum(amount), 0) AS total
 FROM spending GROUP BY cohort;
 
 CREATE VIEW want_player_days AS
-SELECT day, player_id, count(*), min(event_time), max(event_time)
+SELECT day, player_id, count(*), min(event_time) AS first_event, max(event_time) AS last_event
 FROM counted WHERE event_type NOT IN ('gift', 'refund') GROUP BY ALL;
 
 CREATE VIEW want_player_lifetimes AS
-SELECT player_id, min(event_time), max(event_time), count(DISTINCT day), count(*) FROM activity GROUP BY ALL;
+SELECT player_id, min(event_time) AS first_event, max(event_time) AS last_event, count(DISTINCT day), count(*)
+FROM activity GROUP BY ALL;
 
 CREATE VIEW want_player_purchases AS
 SELECT day, player_id, count(*) FILTER (NOT is_refund), coalesce(sum(amount), 0), count(*) FILTER (is_refund),
@@ -140,13 +141,13 @@ GROUP BY player_id;
 
 CREATE VIEW want_funnel AS
 WITH one AS (
-    SELECT player_id, min(event_time) AS began FROM activity WHERE event_type = 'login' GROUP BY ALL
+    SELECT player_id, event_time AS began FROM activity WHERE event_type = 'login'
 ), two AS (
     SELECT player_id, began, min(event_time) AS reached FROM one JOIN activity USING (player_id)
     WHERE event_type = 'level_start' AND event_time BETWEEN began AND began + INTERVAL 6 DAY GROUP BY ALL
 )
-SELECT 1, 'login', count(*) FROM one
-UNION ALL SELECT 2, 'level_start', count(*) FROM two
+SELECT 1, 'login', count(DISTINCT player_id) FROM one
+UNION ALL SELECT 2, 'level_start', count(DISTINCT player_id) FROM two
 UNION ALL SELECT 3, 'purchase', count(DISTINCT player_id) FROM two JOIN activity USING (player_id)
 WHERE event_type = 'purchase' AND event_time BETWEEN reached AND began + INTERVAL 6 DAY;
 

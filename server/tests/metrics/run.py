@@ -34,6 +34,8 @@ CORE = ["daily_segments", "cohort_segments", "value_segments", "player_lifetimes
 CORE += ["metric_minutes"]
 # The views whose rollups name no player. They keep a forgotten player's contribution until they are rebuilt.
 ANONYMOUS = [view for view in VIEWS if view.startswith(("item", "level"))]
+# The columns that are `timestamptz`. The oracle has their times in UTC.
+INSTANTS = {"minute", "started", "ended", "first_event", "last_event"}
 RANGES = [
     "SELECT * FROM {}concurrent_players WHERE minute >= '2025-03-30 00:20:00'",
     "SELECT player_id, started, ended, events FROM {}sessions WHERE started >= '2025-03-30 00:20:00'",
@@ -151,12 +153,24 @@ class Game:
     def check(self, step, views, ranges=()):
         for sql in [f"SELECT * FROM {{}}{view}" for view in views] + list(ranges):
             found = sorted(map(plain, self.connection.execute(sql.format("")).fetchall()), key=sort_key)
-            wanted = sorted(map(plain, self.duck.execute(sql.format("want_")).fetchall()), key=sort_key)
+            wanted = sorted(map(plain, with_instants(self.duck.execute(sql.format("want_")))), key=sort_key)
             expect(wanted, f"{sql} has no rows")
             for row, wanted_row in zip(found, wanted, strict=False):
                 is_equal = len(row) == len(wanted_row) and all(map(is_close, row, wanted_row, strict=True))
                 expect(is_equal, f"{sql} {step}: found {row}, expected {wanted_row}")
             expect_equal(len(found), len(wanted), f"the number of rows of {sql} {step}")
+
+
+def with_instants(cursor):
+    """Returns the rows of the oracle, with the zone in the columns of `INSTANTS`."""
+    names = [name for name, *_ in cursor.description]
+    return [
+        [
+            value.replace(tzinfo=datetime.UTC) if name in INSTANTS else value
+            for name, value in zip(names, row, strict=True)
+        ]
+        for row in cursor.fetchall()
+    ]
 
 
 def plain(row):

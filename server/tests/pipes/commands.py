@@ -238,8 +238,9 @@ def webhooks(node):
     wait_for(lambda: node.sql("SELECT state, incidents FROM galoo.alerts"), [("firing", 1)])
     expect(node.sql("SELECT result FROM galoo.alert_history WHERE state = 'firing'"), [('[{"name":"out"}]',)])
     node.cli(f"sink create w --game g --webhook {node.hook}?token={SECRET}", env={"GALOO_WEBHOOK_SECRET": SECRET})
-    expect(node.json("alert pause a --game g")["url"], node.hook)
-    expect(node.json("sink list --game g")[1]["target"], node.hook)
+    listed_url = node.hook.removesuffix("hook") + "***"
+    expect(node.json("alert pause a --game g")["url"], listed_url)
+    expect(node.json("sink list --game g")[1]["target"], listed_url)
     assert SECRET not in repr([node.sql("SHOW SINKS"), node.sql("SHOW ALERTS")])
     key = node.cli("key create g --scope backend").strip()
     for statement in ["CREATE TOPIC k", "CREATE SINK k TO TOPIC k", "CREATE SINK k TO FILES 'k'"]:

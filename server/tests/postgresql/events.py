@@ -38,7 +38,7 @@ TABLE = """
 CREATE TABLE events AS SELECT
     e ->> 'player_id' AS player_id,
     e ->> 'event_type' AS event_type,
-    timestamp 'epoch' + ((e ->> 'event_time') || ' ms')::interval AS event_time,
+    timestamptz 'epoch' + ((e ->> 'event_time') || ' ms')::interval AS event_time,
     (e ->> 'n')::bigint AS n,
     (e ->> 'level')::bigint AS level,
     (e ->> 'score')::bigint AS score,
@@ -55,10 +55,11 @@ CREATE TABLE events AS SELECT
 FROM jsonb_array_elements(%s::jsonb) AS e
 """
 
-# TimescaleDB's function, for widths without months.
-TIME_BUCKET = """
-CREATE FUNCTION time_bucket(interval, timestamp) RETURNS timestamp RETURN date_bin($1, $2, timestamp '2000-01-03')
-"""
+# TimescaleDB's functions, for widths without months. The buckets of a timestamptz are in UTC.
+TIME_BUCKETS = [
+    "CREATE FUNCTION time_bucket(interval, timestamp) RETURNS timestamp RETURN date_bin($1, $2, '2000-01-03')",
+    "CREATE FUNCTION time_bucket(interval, timestamptz) RETURNS timestamptz RETURN date_bin($1, $2, '2000-01-03Z')",
+]
 
 
 def generate(seed: int) -> list[dict]:
@@ -108,6 +109,7 @@ def load_postgresql(url: str, events: list[dict]) -> str:
     """Creates the table `events` with the column types that Galoo infers, and returns `url`."""
     with psycopg.connect(url) as connection:
         connection.execute(TABLE, [json.dumps(events)])
-        connection.execute(TIME_BUCKET)
+        for function in TIME_BUCKETS:
+            connection.execute(function)
         connection.execute("ANALYZE events")
     return url

@@ -436,7 +436,7 @@ fn a_report_runs_the_queries_of_a_file() {
     fs::write(&queries, text).expect("writes");
     let queries = queries.display().to_string();
     let report = |format: &str| galoo(&server, &["report", &queries, "--game", "g", "--format", format]);
-    assert_eq!(report("csv"), "player_id,level\r\n\"a,b\",3\r\n\r\nday,n\r\n1970-01-01 00:00:00,1\r\n");
+    assert_eq!(report("csv"), "player_id,level\r\n\"a,b\",3\r\n\r\nday,n\r\n1970-01-01 00:00:00+00,1\r\n");
     assert!(report("md").starts_with("## Who is how far\n\n| player_id | level |\n| --- | ---: |\n| a,b | 3 |\n"));
     let page = report("html");
     assert!(page.contains("<h2>By day</h2>") && page.contains("<svg") && page.ends_with("</html>\n"), "{page}");

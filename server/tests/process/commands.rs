@@ -185,9 +185,9 @@ fn state_supports_conditional_writes_and_historical_reads() {
     assert_eq!(cells(&["--as-of", &then]), ["badges:all=[]", "bag:gold=5", open]);
     assert_eq!(cells(&["bag", "--prefix", "go", "--as-of", &then]), ["bag:gold=5"]);
     assert_eq!(cells(&["bag", "--from", "a", "--to", "gold", "--as-of", &then]), [""; 0]);
-    put(&["--delete", "--if-exists"]);
+    put(&["--delete", "--row", "--if-exists"]);
     assert_eq!(cells(&[]), [""; 0]);
-    refused(&["--delete", "--if-exists"], "the row does not exist");
+    refused(&["--delete", "--row", "--if-exists"], "the row does not exist");
     let quest = printed(&server, &["scan", "--game", "g", "--player", "bob"]);
     assert!(quest.contains("quest  {\"level\":3}") && quest.lines().count() == 1, "{quest}");
     assert!(server.stop().success());

@@ -19,6 +19,7 @@ mod consumer_groups;
 mod crash;
 mod crate_edges;
 mod data_quality;
+mod defaults;
 mod demo;
 mod deploy;
 mod docs;

@@ -1,4 +1,4 @@
-//! Destructive commands say what they delete, a protected game refuses them, and a doubtful retention waits.
+//! Destructive commands say what they delete, and a protected game refuses them.
 //! Other mistakes get a message with the next step.
 
 use std::time::{Duration, Instant};
@@ -53,23 +53,18 @@ impl Node {
 }
 
 #[test]
-fn a_retention_that_may_have_meant_months_waits_and_can_be_corrected() {
+fn a_retention_that_may_have_meant_months_deletes_nothing() {
     let node = Node::start();
-    ["doubtful", "minutes", "now"].into_iter().for_each(|game| node.create_game(game));
-    let game = node.assert_reports("game alter doubtful --retention 6m", 0, "m means minutes");
-    assert!(game["events_retention_ms"] == 360_000 && game["retention_starts_ms"].is_u64(), "{game}");
+    ["doubtful", "minutes"].into_iter().for_each(|game| node.create_game(game));
+    node.assert_reports("game alter doubtful --retention 6m", 2, "minutes or months");
 
     // The same worker expires these games, which shows that it has passed the first.
     node.assert_reports("game alter minutes --retention 6min", 0, "deletes the 1 events of game minutes");
-    node.assert_reports("game alter now --retention 6m --now", 0, "older than 6m (minutes)");
-    ["minutes", "now"].into_iter().for_each(|game| node.wait_until_empty(game));
+    node.wait_until_empty("minutes");
     assert_eq!(node.events("doubtful"), "1");
 
-    let (game, stderr) = node.run("game alter doubtful --retention 36500d", 0);
-    assert!(game["retention_starts_ms"].is_null() && stderr.is_empty(), "{game} {stderr}");
-    assert_eq!(node.events("doubtful"), "1");
-    let (game, stderr) = node.run("game alter now --retention 5m", 0);
-    assert!(game["retention_starts_ms"].is_null() && stderr.is_empty(), "nothing old would be deleted: {stderr}");
+    let (_, stderr) = node.run("game alter minutes --retention 5min", 0);
+    assert_eq!(stderr, "", "nothing old would be deleted");
 }
 
 #[test]
@@ -79,7 +74,7 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     assert_eq!(node.run("game alter g --protected true", 0).0["protected"], true);
     for line in [
         "game drop g",
-        "game alter g --retention 6m",
+        "game alter g --retention 6min",
         "game alter g --retention 9d",
         "game alter g --history-retention 1s",
     ] {
@@ -91,19 +86,17 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     let (family, stderr) = node.run("family alter --game g bag --ttl 30d", 0);
     assert!(family["versions"] == 3 && family["changes_retention_ms"] == 86_400_000 && stderr.is_empty(), "{family}");
     node.assert_reports("family alter --game g absent --ttl 30d", 3, "is not declared");
-    node.assert_reports(
-        "family set --game g bag --ttl 7d",
-        0,
-        "loses its tracking, which deletes its unread changes; its 3 versions",
-    );
+    let (family, _) = node.run("family set --game g bag --ttl 7d", 0);
+    assert!(family["versions"] == 3 && family["changes_retention_ms"] == 86_400_000, "{family}");
 
     for cell in ["bag:gold", "bag:gems"] {
         node.run(&format!("put --game g ann {cell} 1"), 0);
     }
-    node.assert_reports("put --game g ann --delete", 0, "deletes all 2 cells of player ann");
+    node.run("put --game g ann --delete --row", 0);
 
     // At a terminal, an interrupt during the countdown cancels the command.
     node.run("put --game g ann bag:gold 1", 0);
+    node.run("game alter g --protected false", 0);
     let script = "import os, pty, sys\n\
                   pid, terminal = pty.fork()\n\
                   if pid == 0: os.execv(sys.argv[1], sys.argv[1:])\n\
@@ -111,12 +104,11 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
                   while b'Ctrl-C' not in seen: seen += os.read(terminal, 1024)\n\
                   os.write(terminal, b'\\x03'); os.waitpid(pid, 0)";
     let mut command = Command::new("python3");
-    command.args(["-c", script, env!("CARGO_BIN_EXE_galoo"), "put", "--game", "g", "ann", "--delete", "--addr"]);
+    command.args(["-c", script, env!("CARGO_BIN_EXE_galoo"), "game", "drop", "g", "--addr"]);
     command.arg(node.0.grpc().to_string());
     assert!(support::output(command, Duration::from_secs(60)).status.success());
     assert!(support::get(node.0.http(), "/v1/games/g/players/ann").contains("gold"));
 
-    node.run("game alter g --protected false", 0);
     node.assert_reports("game drop g", 0, "permanently deletes game g, with 1 events");
 }
 
@@ -126,14 +118,14 @@ fn a_mistake_in_a_time_an_address_or_a_name_gets_a_next_step() {
     node.run("game create g --shards 1", 0);
     node.assert_reports(
         "append --game g ann e --time 1767225600",
-        0,
+        2,
         "for 2026-01-01 00:00:00.000, pass 1767225600000",
     );
     let (_, stderr) = node.run(r#"append --game g bob e --time 2026-01-01 --properties {"itemName":1}"#, 0);
     assert_eq!(stderr, "");
     let (event, _) = node.run("scan --game g --from 2026-01-01 --to 2026-01-02", 0);
     assert_eq!(event["event_time_ms"], 1_767_225_600_000_i64);
-    node.assert_reports("scan --game g --from 2026-01-01 --to 2026-01-01", 0, "the time range is empty");
+    node.assert_reports("scan --game g --from 2026-01-01 --to 2026-01-01", 3, "the time range is empty");
     node.assert_reports("get --game g ann --as-of yesterday", 2, "expected 2026-03-01T12:00:00+01:00");
 
     let grpc = node.0.grpc().to_string();
@@ -201,19 +193,20 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("status --ca-cert DIR/empty", 3, "pass the ca.crt"),
     ("backup list --from DIR/absent", 3, "`galoo backup status`"),
     ("debug bundle --out DIR/absent/bundle.tar.gz", 1, "No such file or directory; check the path"),
-    // Valid, but probably not meant
-    ("append --game g ann e --time 20260101", 0, "for a date, pass 2026-01-01"),
-    ("append --game g ann {}", 0, "properties need --properties"),
-    ("family set --game g bag:gold", 0, "the family of the cell bag:gold is \"bag\""),
-    ("token issue g ann --read bag,mail", 0, "is taken as one name"),
-    ("invariant set g gold --cell bag.gold --floor 0", 0, "write bag:gold"),
-    ("get --game g ann bag.gold", 0, "write bag:gold"),
-    ("put --game g ann save:slot {level:3}", 0, "not valid JSON"),
-    ("put --game g ann save:old 1 --expires-at 2020-01-01T00:00:00Z", 0, "is in the past"),
-    ("scan --game g --where level==3", 0, "is taken literally"),
-    ("scan --game g --type login,logout", 0, "is taken as one name"),
+    // Probably not meant
+    ("append --game g ann e --time 20260101", 2, "for a date, pass 2026-01-01"),
+    ("append --game g ann {}", 2, "properties need --properties"),
+    ("family set --game g bag:gold", 2, "its family is \"bag\""),
+    ("token issue g ann --read bag,mail", 2, "is a list"),
+    ("invariant set g gold --cell bag.gold --floor 0", 2, "write bag:gold"),
+    ("get --game g ann bag.gold", 3, "write bag:gold"),
+    ("put --game g ann save:slot {level:3}", 3, "not valid JSON"),
+    ("put --game g ann save:old 1 --expires-at 2020-01-01T00:00:00Z", 3, "is in the past"),
+    ("scan --game g --where level==3", 3, "is ambiguous"),
+    ("scan --game g --type login,logout", 2, "is a list"),
+    ("shard list --game absent", 3, "has no shards"),
+    // Harmless
     ("export --game g Ann", 0, "no data about this player"),
-    ("shard list --game absent", 0, "has no shards"),
     ("report DIR/empty --game g", 0, "has no query"),
     ("node add 7400 --dry-run", 0, "the host is missing"),
 ];

@@ -43,6 +43,6 @@ fn kafka_clients_log_in_with_passwords_outside_ascii() {
 }
 
 #[test]
-fn an_unmet_replication_factor_gives_a_warning_or_an_error() {
+fn an_unmet_replication_factor_is_refused() {
     run_script("kafka/replication_factor.py", CLIENTS, &[]);
 }

@@ -288,8 +288,8 @@ fn users_have_passwords_and_clients_may_encrypt() {
         (output.status.code(), String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     query("user=unknown", "SELECT 1").expect("there are no users yet");
-    assert_eq!(user(&["set", "ann"], "\n").0, Some(3), "the password is empty");
-    assert_eq!(user(&["set", "ann"], "first one\n"), (Some(0), r#"{"user":"ann"}"#.to_owned()));
+    assert_eq!(user(&["set", "ann", "--operator"], "\n").0, Some(3), "the password is empty");
+    assert_eq!(user(&["set", "ann", "--operator"], "first one\n"), (Some(0), r#"{"user":"ann"}"#.to_owned()));
 
     refused("user=ann", "no password supplied");
     for who in ["ann", "bob"] {
@@ -305,7 +305,7 @@ fn users_have_passwords_and_clients_may_encrypt() {
     certify();
     query(&format!("{ann} {checked}"), events).expect("the new certificate is served");
 
-    query(ann, "CREATE USER bob PASSWORD 'second'").expect("makes a user");
+    query(ann, "CREATE USER bob SUPERUSER PASSWORD 'second'").expect("makes a user");
     assert!(query(ann, "CREATE USER bob PASSWORD 'x'").expect_err("is there").contains("\"bob\" already exists"));
     let bob = connect_as(&server, "bob", "second");
     done(async { Ok(bob.batch_execute("ALTER USER ann WITH PASSWORD 'third'").await?) });
@@ -318,11 +318,14 @@ fn users_have_passwords_and_clients_may_encrypt() {
     let server = Server::start_at(&dir.path().join("data"), &addr, &[]);
     let query = |who: &str| support::psql_with(server.pg().port(), &format!("dbname=g {who}"), "SELECT 1");
     assert!(query("user=unknown").is_err() && query("user=ann password=third").is_ok(), "users outlive a crash");
-    assert_eq!(user(&["list"], ""), (Some(0), r#"["ann","bob"]"#.to_owned()));
-    assert_eq!((user(&["drop", "ann"], "").0, user(&["drop", "ann"], "").0), (Some(0), Some(3)));
+    let password = dir.path().join("password").display().to_string();
+    fs::write(&password, "second").expect("writes");
+    let as_bob = |arguments: &[&str]| user(&[arguments, &["--user", "bob", "--password-file", &password]].concat(), "");
+    assert_eq!(user(&["list"], "").0, Some(3), "the CLI needs credentials too");
+    assert_eq!(as_bob(&["list"]), (Some(0), r#"["ann","bob"]"#.to_owned()));
+    assert_eq!((as_bob(&["drop", "ann"]).0, as_bob(&["drop", "ann"]).0), (Some(0), Some(3)));
     assert!(query("user=ann password=third").is_err() && query("user=bob password=second").is_ok());
-    assert_eq!(user(&["drop", "bob"], "").0, Some(0));
-    query("user=unknown").expect("there are no users any more");
+    assert_eq!(as_bob(&["drop", "bob"]).0, Some(3), "the last operator stays");
     assert!(server.stop().success());
 }
 

@@ -65,6 +65,8 @@ fn invariants_are_enforced_on_every_shard_until_they_are_dropped() {
     let server = started(&dir);
     run_json(&server, "put --game g ann wallet:gold 100");
     run_json(&server, "put --game g ann stats:old -1");
+    assert_refused(&server, "invariant set g range --cell stats --floor 0 --ceiling 10", "stats:old");
+    run_json(&server, "put --game g ann stats:old 0");
     run_json(&server, "invariant set g range --cell stats --floor 0 --ceiling 10");
     run_json(&server, "invariant set g gold --cell wallet:gold --conserved");
     assert_refused(&server, "invariant set g empty --cell stats --floor 1 --ceiling 0", "1 to 0");

@@ -49,17 +49,20 @@ VARIANTS = {
     "semicolons": variant(text(delimiter=";"), options=", DELIMITER ';'"),
     "tabs": variant(text(delimiter="\t"), options=", DELIMITER E'\\t'"),
     "exponent": variant(text().replace("0.75", "7.5E-01")),
+    "booleans in upper case": variant(text().replace("true", "TRUE").replace("false", "FALSE")),
+    "formatted numbers": variant(text().replace("2400", '"2,400"').replace("-15", "\N{MINUS SIGN}15")),
+    "a word for a missing number": variant(text().replace("-15,,", "-15,n/a,")),
     "times with an offset": variant(with_times("%Y-%m-%dT%H:%M:%S%z", hours_east=9)),
     "month first": variant(with_times("%m/%d/%Y %I:%M:%S %p")),
     "day first": variant(with_times("%d.%m.%Y %H:%M:%S"), copy_error='out of range: "17.06.2025'),
-    "another time column": variant(text().replace("event_time", "timestamp"), copy_error="no event_time"),
+    "another time column": variant(text().replace("event_time", "timestamp"), copy_error="not set event_time"),
     "UTF-16": variant(text(), encoding="utf-16", copy_error='encoding "UTF8"'),
     "upper case": variant(text([[name.upper() for name in TABLE[0]], *TABLE[1:]]), copy_error="player_id"),
     "spaces before times": variant(
         text().replace(",event_time", ", event_time").replace(",2025", ", 2025"), copy_error="instead of event_time"
     ),
     "local dates under another name": variant(
-        with_times("%d.%m.%Y %H:%M:%S").replace("event_time", "Date"), copy_error="no event_time"
+        with_times("%d.%m.%Y %H:%M:%S").replace("event_time", "Date"), copy_error="not set event_time"
     ),
     "other names in another order": variant(
         text([["Event", "Time", "User", *TABLE[0][3:]], *([*row[2::-1], *row[3:]] for row in TABLE[1:])]),
@@ -68,13 +71,6 @@ VARIANTS = {
     "title row": variant("Matches in June\n" + text(), copy_error="player_id"),
     "semicolons without the option": variant(text(delimiter=";"), copy_error="DELIMITER"),
     "blank last line": variant(text() + "\n", copy_error="line 5"),
-}
-
-# Releases document that COPY stores these spellings as text, so it warns about the column instead of failing.
-WARNED = {
-    "ranked": text().replace("true", "TRUE").replace("false", "FALSE"),
-    "score": text().replace("2400", '"2,400"').replace("-15", "\N{MINUS SIGN}15"),
-    "ratio": text().replace("-15,,", "-15,n/a,"),
 }
 
 
@@ -94,7 +90,7 @@ def events(session):
 
 def variants(binary):
     """Each variant gives the original's events, or else COPY stores nothing and names the cause."""
-    expected = [[*row[:3], properties] for row, properties in zip(TABLE[1:], PROPERTIES, strict=True)]
+    expected = [[row[0], f"{row[1]}+00", row[2], stored] for row, stored in zip(TABLE[1:], PROPERTIES, strict=True)]
     with running(binary, 1) as cluster:
         for number, (name, (content, options, copy_error)) in enumerate(VARIANTS.items()):
             # Each load has a new game, because COPY converts text to the type that a property already has.
@@ -117,12 +113,6 @@ def variants(binary):
         for header in ("name,when,what,data", "Matches; June"):
             content = f"{header}\nkim,2025-06-28,quit,{{}}\n".encode()
             expect_equal(copy_error_of(Session(cluster.nodes[0], "ignored"), content, ""), None, header)
-
-        for column, content in WARNED.items():
-            cluster.cli("game", "create", column, "--shards", "1")
-            session = Session(cluster.nodes[0], column)
-            expect_equal(copy_error_of(session, content.encode(), ""), None, f"{column}: the error of COPY")
-            expect_equal([warning.split('"')[1] for warning in session.warnings], [column], "the warnings")
 
 
 def event_types(binary):

@@ -114,7 +114,7 @@ def a_playfab_upload_that_was_repeated_later_counts_once(game):
         )
         for number, (original, arrival_day, hour) in enumerate(uploads)
     )
-    times = [("2024-09-14 12:00:00",), ("2024-09-14 13:00:00",)]
+    times = [("2024-09-14 12:00:00+00",), ("2024-09-14 13:00:00+00",)]
     game.check(("SELECT event_time::text FROM events ORDER BY 1", times))
 
 
@@ -143,7 +143,7 @@ def events_of_the_http_api_have_columns_and_are_deduplicated(game):
 def options_supply_the_type_and_the_zone_of_a_table(game):
     table = "account,created_at,stars\nnoor,2024-09-14 21:30,4\notto,2024-12-14 21:30,5\n"
     game.load_text(table, "--event-type", "review", "--time-zone", "America/Chicago")
-    expected = [("review", "2024-09-15 02:30:00", 4), ("review", "2024-12-15 03:30:00", 5)]
+    expected = [("review", "2024-09-15 02:30:00+00", 4), ("review", "2024-12-15 03:30:00+00", 5)]
     game.check(("SELECT event_type, event_time::text, stars FROM events ORDER BY 2", expected))
 
 

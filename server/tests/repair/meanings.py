@@ -70,18 +70,18 @@ def add_attempts(game):
         game.add(*((player, f"2024-09-14 12:{time:02}", step) for time, step in zip(times, steps, strict=True)))
 
 
-def a_funnels_window_starts_at_the_first_attempt(game):
+def a_funnels_window_can_start_at_the_first_attempt(game):
     add_attempts(game)
-    game.define("CREATE GAME METRICS WITH (funnel = 'queue, match, win', funnel_window = '10 minutes')")
+    game.define(
+        "CREATE GAME METRICS WITH (funnel = 'queue, match, win', funnel_window = '10 minutes')",
+        "ALTER GAME METRICS SET (funnel_attempt = 'first')",
+    )
     game.check((FUNNEL, [(3,), (2,), (1,)]))
 
 
 def the_best_attempt_agrees_with_the_analysis_function(game):
     add_attempts(game)
-    game.define(
-        "CREATE GAME METRICS WITH (funnel = 'queue, match, win, rematch', funnel_window = '10 minutes')",
-        "ALTER GAME METRICS SET (funnel_attempt = 'best')",
-    )
+    game.define("CREATE GAME METRICS WITH (funnel = 'queue, match, win, rematch', funnel_window = '10 minutes')")
     analysis = "SELECT players FROM analyze_funnel(steps => ARRAY['queue', 'match', 'win', 'rematch'], within => '10m')"
     game.check(*((query, [(3,), (3,), (2,), (0,)]) for query in (FUNNEL, analysis)))
 
@@ -124,7 +124,7 @@ if __name__ == "__main__":
         an_offset_is_east_of_utc,
         the_sessions_zone_does_not_move_the_range_of_an_analysis,
         a_day_with_two_midnights_is_one_bucket,
-        a_funnels_window_starts_at_the_first_attempt,
+        a_funnels_window_can_start_at_the_first_attempt,
         the_best_attempt_agrees_with_the_analysis_function,
         the_highest_build_of_a_day_carries_over,
         a_transaction_can_replace_the_table_of_rates,

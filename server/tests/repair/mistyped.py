@@ -159,7 +159,8 @@ def mixed_cells(binary):
             check(session, f"SELECT level FROM {table} WHERE level = 'boss'", [("boss",)])
             check(session, f"DELETE FROM {table} WHERE level < '5'", "42804")
             session.check((f"SELECT count(*) FROM {table}", [(5,)]))
-            response = api.call("POST", "sql", {"query": f"SELECT player_id FROM {table} ORDER BY level LIMIT 1"})
+            check(session, f"SELECT level FROM {table} ORDER BY level", [("2",), ("7",), ("10",), ("100",), ("boss",)])
+            response = api.call("POST", "sql", {"query": f"SELECT player_id FROM {table} WHERE level > 'a'"})
             expect("sorts after" in response["warnings"][0], f"the warning over HTTP: {response}")
 
             session.check(

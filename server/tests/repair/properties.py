@@ -58,11 +58,13 @@ def a_quoted_number_ranks_by_its_value(game):
     )
 
 
-def versions_that_read_as_one_number_cause_a_warning(game):
-    # One number makes the column a float, in which 4.2 and 4.20 are equal.
+def versions_that_read_as_one_number_stay_distinct(game):
+    # One number makes the column a float, in which 4.2 and 4.20 would be equal.
     load_values(game, "patch", '"4.2"', "5", '"4.20"')
-    game.check_warned("SELECT count(*) FROM events WHERE patch = '4.20'", [(2,)], '"patch"')
-    game.check_warned("SELECT count(DISTINCT patch) FROM events", [(2,)], '"patch"')
+    game.check(
+        ("SELECT count(*) FROM events WHERE patch = '4.20'", [(1,)]),
+        ("SELECT count(DISTINCT patch) FROM events", [(3,)]),
+    )
     game.declare("patch", "string")
     game.check(("SELECT patch FROM events ORDER BY 1", [("4.2",), ("4.20",), ("5",)]))
 
@@ -194,11 +196,12 @@ def a_key_that_is_only_in_an_envelope_is_replaced(game):
     update(game, "usd = NULL", {"event_properties": {}}, {})
 
 
-def an_update_warns_about_a_name_that_differs_only_in_case(game):
+def an_update_refuses_a_name_that_differs_only_in_case(game):
     load_values(game, "bossHP", "880")
     game.check(('UPDATE events SET "bossHP" = 90 WHERE true', "UPDATE 1"))
     expect_equal((game.properties(), game.warnings), ([{"bossHP": 90}], []), "the update with quotes")
-    game.check_warned("UPDATE events SET bossHP = 0 WHERE true", "UPDATE 1", '"bossHP"')
+    game.check(("UPDATE events SET bossHP = 0 WHERE true", "42703"))
+    expect_equal(game.properties(), [{"bossHP": 90}], "after the update without quotes")
 
 
 def a_repaired_value_is_a_number(game):
@@ -217,7 +220,7 @@ if __name__ == "__main__":
         unsigned_ids_keep_every_digit,
         a_sum_in_a_rollup_does_not_wrap_around,
         a_quoted_number_ranks_by_its_value,
-        versions_that_read_as_one_number_cause_a_warning,
+        versions_that_read_as_one_number_stay_distinct,
         copy_keeps_versions_as_text,
         copy_refuses_only_a_column_that_holds_the_time_of_the_event,
         an_integer_of_an_event_type_may_have_a_zero_fraction,
@@ -231,6 +234,6 @@ if __name__ == "__main__":
         a_computed_array_needs_a_type,
         an_update_changes_no_other_text,
         a_key_that_is_only_in_an_envelope_is_replaced,
-        an_update_warns_about_a_name_that_differs_only_in_case,
+        an_update_refuses_a_name_that_differs_only_in_case,
         a_repaired_value_is_a_number,
     )

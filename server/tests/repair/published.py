@@ -10,6 +10,8 @@ from galoo_nodes.faults import outage
 from galoo_nodes.sql import Session
 
 COLUMNS = ("player_id", "seq", "event_time", "event_type", "price")
+# An Iceberg table has its times in UTC, without a zone.
+EVENTS = "SELECT player_id, seq, event_time::timestamp, event_type, price FROM events"
 INSERT = "INSERT INTO events (player_id, event_time, event_type, price)"
 PURCHASES = f"{INSERT} SELECT 'p' || n, now(), 'purchase', 500 FROM generate_series(0, 9) AS n"
 OLD_LOGINS = f"{INSERT} SELECT 'old' || n, now() - interval '3 days', 'login', 0 FROM generate_series(0, 9) AS n"
@@ -35,7 +37,7 @@ class Lake(Session):
         """Publishes, and requires that the table has exactly the game's events and the `expired` ones."""
         for count in (added, 0):
             self.check(("COPY events TO 'lake' (FORMAT iceberg)", f"COPY {count}"))
-            events = self.run(f"SELECT {', '.join(COLUMNS)} FROM events")
+            events = self.run(EVENTS)
             expect_equal(self.rows(), sorted([*events, *expired]), "the table")
         expect(not any(task.delete_files for task in self.scan().plan_files()), "the table has delete files")
 

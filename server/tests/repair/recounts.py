@@ -56,8 +56,8 @@ def repairs(binary):
         rollup = "SELECT time_bucket('1 day', event_time) AS day, level, count(*) AS n FROM events GROUP BY 1, 2"
         session.check((f"CREATE ROLLUP by_level AS {rollup}", "CREATE ROLLUP"))
         for table in ("events", "players"):
-            expect_equal(levels(session, table), [("10",), ("100",), ("2",), ("9",)], f"the text in {table}")
-            for sql in (f"SELECT max(level) FROM {table}", f"SELECT level FROM {table} ORDER BY 1"):
+            expect_equal(levels(session, table), [("2",), ("9",), ("10",), ("100",)], f"the text in {table}")
+            for sql in (f"SELECT max(level) FROM {table}", f"SELECT level FROM {table} WHERE level > 'a'"):
                 expect('"level"' in flight_warnings(cluster.nodes[0], sql)[0], f"the warning about {sql} over Flight")
         [(before,)] = session.run("SELECT now()::timestamp::text")
 

@@ -89,8 +89,11 @@ def secrecy(binary):
         expect_gold(other, GAME, GOLD)
 
 
-def rotate(cluster, repository, new_key, old_key):
-    """Changes the key, lets the backups with the old key expire, and removes that key."""
+def rotate(cluster, repository, new_key, old_key, manual=None):
+    """Changes the key, gets rid of the backup with the old key, and removes that key. Returns the new backup's id.
+
+    A scheduled backup expires. If the old one is `manual`, which is its id, it must be deleted.
+    """
     restart_with(cluster, new_key, old_key)
     wait_for_archive(cluster, repository)
     backup = cluster.cli("backup", "create", "--to", repository)
@@ -109,10 +112,13 @@ def rotate(cluster, repository, new_key, old_key):
 
     old = [file for file in Path(repository).glob("objects/*/*") if int(file.parent.name) != backup["id"]]
     cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "1s")
+    if manual:
+        cluster.cli("backup", "delete", "--from", repository, "--backup", str(manual))
     wait_until(lambda: not any(file.exists() for file in old), "retention")
     restart_with(cluster, new_key)
     wait_for_archive(cluster, repository)
     verify(cluster, repository)
+    return backup["id"]
 
 
 def rotation(binary):
@@ -124,9 +130,9 @@ def rotation(binary):
         [part] = Path(repository).glob("erasures/*")
         plaintext = part.read_bytes()
 
-        rotate(cluster, repository, OLD_KEY, "plaintext")
+        manual = rotate(cluster, repository, OLD_KEY, "plaintext")
         wait_until(lambda: not revealing_directories(repository), "the last plaintext file to be deleted")
-        rotate(cluster, repository, NEW_KEY, OLD_KEY)
+        rotate(cluster, repository, NEW_KEY, OLD_KEY, manual)
         earn(cluster, GAME, "newcomer", 3)
         wait_for_archive(cluster, repository)
 

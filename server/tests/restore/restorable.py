@@ -3,9 +3,11 @@
 Usage: restorable.py GALOO SCENARIO..., with the names of the scenario functions.
 """
 
+import json
+
 from steps import create_game, earn, expect_gold, games, now_ms, restore, wait_for_archive
 
-from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes import EXIT_UNAVAILABLE, expect, expect_equal, run_scenarios, running, wait_until
 from galoo_nodes.backups import backups, schedule, verify
 from galoo_nodes.metrics import scrape
 
@@ -37,7 +39,16 @@ def start_outage(cluster):
 
 
 def back_up_without_lone(cluster, repository):
-    backup = cluster.cli("backup", "create", "--to", repository)
+    attempts = []
+
+    def has_ended():
+        attempts.append(cluster.attempt("backup", "create", "--to", repository, "--json"))
+        return attempts[-1].returncode != EXIT_UNAVAILABLE
+
+    wait_until(has_ended, "the backup")
+    done = attempts[-1]
+    expect(done.returncode == 1 and "is incomplete" in done.stderr, f"an incomplete backup: {done}")
+    backup = json.loads(done.stdout)
     expect_equal(backup["omitted_games"], ["lone"], "the omitted games")
     [listed] = [one for one in backups(cluster, repository) if one["id"] == backup["id"]]
     expect("rpg" in listed["games"] and "lone" not in listed["games"], f"the listed backup: {listed}")
@@ -154,7 +165,13 @@ def lost_game(binary):
     with running(binary, 3) as cluster:
         repository = start_outage(cluster)
         [complete] = backups(cluster, repository)
-        expiring = back_up_without_lone(cluster, repository)
+        # Only scheduled backups expire.
+        cluster.cli("backup", "schedule", "--to", repository, "--every", "1s", "--keep", "7d")
+        wait_until(lambda: len(backups(cluster, repository)) > 1, "a scheduled backup")
+        cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "7d")
+        wait_until(lambda: not cluster.cli("backup", "status")["running"], "the last scheduled backup")
+        expiring = backups(cluster, repository)[-1]
+        expect_equal(expiring["omitted_games"], ["lone"], "the games that the schedule omits")
         newest = back_up_without_lone(cluster, repository)
         cluster.cli("backup", "schedule", "--to", repository, "--every", "1d", "--keep", "1s")
         wait_until(lambda: all(one["id"] != expiring["id"] for one in backups(cluster, repository)), "retention")

@@ -3,12 +3,26 @@
 import asyncio
 import contextlib
 import json
+import os
 import random
 import shutil
 import sys
 from pathlib import Path
+from unittest import mock
 
-from steps import ROLLUP, create_game, earn, expect_gold, games, now_ms, restart, restore, sql, wait_for_archive
+from steps import (
+    ROLLUP,
+    connect,
+    create_game,
+    earn,
+    expect_gold,
+    games,
+    now_ms,
+    restart,
+    restore,
+    sql,
+    wait_for_archive,
+)
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
 from galoo_nodes.backups import backups, schedule
@@ -122,14 +136,14 @@ def topic_records(cluster):
 
 def whole_cluster(binary):
     """A split and a merge in the archive, a topic with its sink, and users, restored from one node onto three."""
-    with running(binary, 1) as source, running(binary, 3) as target:
+    with mock.patch.dict(os.environ), running(binary, 1) as source, running(binary, 3) as target:
         create_game(source, "rpg")
         source.cli("topic", "create", "copies", "--partitions", "2")
         source.cli("sink", "create", "copy", "--game", "rpg", "--topic", "copies")
         gold = {f"p{number}": 0 for number in range(16)}
 
         def pay_everybody(cluster):
-            with galoo.connect(cluster.urls, "rpg") as client:
+            with connect(cluster, "rpg") as client:
                 transaction = client.transaction()
                 for player in gold:
                     transaction.player(player).increment("bag", "gold", 1).event("earned", {})
@@ -146,10 +160,13 @@ def whole_cluster(binary):
         wait_until(lambda: topic_records(source) == 3 * len(gold), "the sink")
         source.cli("sink", "pause", "copy", "--game", "rpg")
         pay_everybody(source)
-        for user in ["ann", "bob"]:
-            expect_equal(source.attempt("user", "set", user, stdin="old password\n").returncode, 0, "user set")
+        source.cli("user", "set", "ann", "--operator", stdin="old password\n")
+        os.environ.update(GALOO_USER="ann", GALOO_PASSWORD="old password")
+        source.cli("user", "set", "bob", stdin="old password\n")
         at = now_ms()
-        source.attempt("user", "set", "ann", stdin="new password\n")
+        source.cli("user", "set", "ann", stdin="new password\n")
+        # The target ignores the password until the restore has brought back the users.
+        os.environ.update(GALOO_PASSWORD="new password")
         source.cli("user", "drop", "bob")
         wait_for_archive(source, repository)
 
@@ -160,9 +177,8 @@ def whole_cluster(binary):
 
         status = restore(target, repository, "--at", at, "--replicas", 3)
         expect(any('"bob" was dropped' in note for note in status["notes"]), f"the notes: {status['notes']}")
-        count = sql(target, "rpg", "SELECT count(*) FROM events", ("ann", "new password"))
-        expect_equal(count, [(4 * len(gold),)], "the events")
-        target.cli("user", "drop", "ann")
+        expect_equal(target.cli("user", "list"), ["ann"], "the users")
+        expect_equal(sql(target, "rpg", "SELECT count(*) FROM events"), [(4 * len(gold),)], "the events")
         expect_equal(len({shard["group"] for shard in target.shards("rpg")}), 2, "the groups after the merge")
         expect_equal(topic_records(target), 3 * len(gold), "the restored records")
         restart(target)

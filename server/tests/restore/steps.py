@@ -1,5 +1,6 @@
 """The commands and checks that the restore scenarios share."""
 
+import os
 import time
 from pathlib import Path
 
@@ -18,9 +19,15 @@ def now_ms():
     return now
 
 
-def sql(cluster, game, query, auth=None):
-    with galoo.connect(cluster.urls, game) as client:
-        return [tuple(row) for row in client.sql(query, auth=auth)]
+def connect(cluster, game):
+    """Returns a client with the same login as the commands, if they have one."""
+    user = os.environ.get("GALOO_USER")
+    return galoo.connect(cluster.urls, game, auth=(user, os.environ["GALOO_PASSWORD"]) if user else None)
+
+
+def sql(cluster, game, query):
+    with connect(cluster, game) as client:
+        return [tuple(row) for row in client.sql(query)]
 
 
 def games(cluster):
@@ -60,7 +67,7 @@ def expect_gold(cluster, game, gold):
     for table in ["events", "per_player"]:
         found = {player for (player,) in sql(cluster, game, f"SELECT player_id FROM {table}")}
         expect_equal(found, set(gold), f"the players in {game}.{table}")
-    with galoo.connect(cluster.urls, game) as client:
+    with connect(cluster, game) as client:
         found = {entry.player_id: entry.score for entry in client.leaderboard("rich").top(100).entries}
     expect_equal(found, gold, f"the leaderboard of {game}")
 

@@ -88,10 +88,9 @@ def webhooks(rig):
 
 
 def files(rig):
-    rig.sql("CREATE SINK timed TO FILES 'timed' WITH (flush_interval = '200 ms')")
-    rig.sql(
-        "CREATE SINK sized TO FILES 'sized' WITH (format = 'ndjson', flush_bytes = 10000, flush_interval = '1 hour')"
-    )
+    rig.sql(f"CREATE SINK timed TO FILES '{rig.copies}/timed' WITH (flush_interval = '200 ms')")
+    options = "format = 'ndjson', flush_bytes = 10000, flush_interval = '1 hour'"
+    rig.sql(f"CREATE SINK sized TO FILES '{rig.copies}/sized' WITH ({options})")
     rig.append(range(100), time_ms=lambda n: MAY_1_MS + n // 50 * DAY_MS - 1)
     rig.wait_for("SELECT delivered FROM galoo.sinks WHERE name = 'timed'", [[100]])
     events = read_parquet(rig.copies / "timed")
@@ -154,7 +153,7 @@ def failover(rig):
     cluster, victim = rig.cluster, rig.cluster.nodes[2]
     rig.sql(ROLLUP)
     rig.sql(f"CREATE SINK hook WHERE event_type = 'buy' {rig.hook('hook', ', batch_events = 20')}")
-    rig.sql("CREATE SINK lake WHERE event_type = 'buy' TO FILES 'lake' WITH (flush_interval = '100 ms')")
+    rig.sql(f"CREATE SINK lake WHERE event_type = 'buy' TO FILES '{rig.copies}/lake' WITH (flush_interval = '100 ms')")
     for alert in ["told", "untold"]:
         rig.sql(f"CREATE ALERT {alert} WHEN ({BREACH}) EVERY '100 ms' {rig.hook(alert)}")
     for game in ["_system", rig.game]:

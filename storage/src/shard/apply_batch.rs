@@ -502,7 +502,7 @@ impl ApplyBatch {
             Some(Body::ChangeTablePart(change)) => self.change_table_part(change),
             Some(Body::DropEventsBefore(drop)) => Ok(self.drop_events_before(drop.time_ms)),
             Some(Body::DeclareProperties(declared)) => self.declare_properties(&declared),
-            Some(Body::SetEventIdWindow(set)) => Ok(self.set_event_id_window(set.window_ms)),
+            Some(Body::SetEventIdWindow(set)) => Ok(self.set_event_id_window(set)),
             Some(Body::Split(split)) => self.split(split),
             Some(Body::Freeze(freeze)) => Ok(self.freeze(freeze.merge)),
             Some(Body::Thaw(thaw)) => Ok(self.thaw(thaw.merge)),

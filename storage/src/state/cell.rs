@@ -35,6 +35,18 @@ const EXPIRING: u8 = 4;
 /// The expiry time of a value that never expires.
 pub const NEVER: Hlc = Hlc(u64::MAX);
 
+/// Marks an expiry time as named for its cell, rather than derived from the TTL of the cell's family.
+///
+/// Expiry times are whole milliseconds, so since format 14 the lowest bit of the HLC's counter is this mark.
+pub(crate) fn own_expiry(expires: Hlc) -> Hlc {
+    Hlc(expires.0 | 1)
+}
+
+/// Returns whether an expiry time is finite and has the mark of [`own_expiry`].
+pub(crate) fn is_own_expiry(expires: Hlc) -> bool {
+    expires != NEVER && expires.0 & 1 == 1
+}
+
 /// Separates the version of a row with an expired cell from that of its last write. It is half the range of an HLC's
 /// counter, so that no write has such a version in practice.
 const EXPIRED_VERSION_OFFSET: u64 = 1 << 15;

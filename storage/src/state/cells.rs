@@ -30,8 +30,8 @@ use super::{
 };
 use crate::{
     Result,
-    cell::{CurrentCell, Header, NEVER, PastVersion, Version},
-    columns::{PreviousWrite, value_kind},
+    cell::{CurrentCell, Header, NEVER, PastVersion, Version, is_own_expiry, own_expiry},
+    columns::{PreviousWrite, precise_kind, value_kind},
     engine::Family,
     key::{self, CellKey, Selection},
     leaderboard::entry::{Score, Standing},
@@ -222,6 +222,7 @@ impl EvaluatedWrite {
                 mutation.keep_expiry = false;
                 mutation.ttl_ms = None;
                 mutation.expires_at_ms = Some(effect.expires.millis());
+                mutation.uses_own_expiry = is_own_expiry(effect.expires);
             }
         }
         write
@@ -438,9 +439,10 @@ impl ApplyBatch {
         // Invariants do not apply to expiry, so this follows their check.
         drafts.by_key.values_mut().for_each(|draft| draft.delete_if_expired(self.hlc));
 
+        let kind_of = if self.format >= 14 { precise_kind } else { value_kind };
         let kind = |mutation: &Mutation| {
             let cell = key::cell(self.keyspace, player, &mutation.family, &mutation.qualifier);
-            drafts.by_key.get(&cell).and_then(|draft| draft.value.as_ref()).map(value_kind)
+            drafts.by_key.get(&cell).and_then(|draft| draft.value.as_ref()).map(kind_of)
         };
         let kinds = write.mutations.iter().map(kind).collect();
         let transitions = self.transitions(player, &drafts)?;
@@ -623,8 +625,16 @@ impl ApplyBatch {
             }
         };
 
-        let existing = draft.expires().filter(|_| mutation.keep_expiry);
-        let expires = existing.or(mutation.expires_at_ms.map(Hlc::from_millis)).unwrap_or(retention.expires);
+        // A family's TTL starts again with every change, unless the cell has an expiry of its own. In a family without
+        // a TTL, every expiry counts as the cell's own, because cells from before format 14 do not have the mark.
+        let names_expiry = mutation.ttl_ms.is_some() || mutation.expires_at_ms.is_some();
+        let keeps_own = mutation.uses_own_expiry && !names_expiry;
+        let existing = draft.expires().filter(|expires| {
+            mutation.keep_expiry || (keeps_own && (is_own_expiry(*expires) || retention.expires == NEVER))
+        });
+        let named = mutation.expires_at_ms.map_or(retention.expires, Hlc::from_millis);
+        let expires =
+            existing.unwrap_or(if mutation.uses_own_expiry && names_expiry { own_expiry(named) } else { named });
         let has_stored_expiry = draft.retention.is_none() && existing.is_some_and(|existing| existing != NEVER);
         draft.set(value.clone(), CellRetention { expires, ..retention });
         Ok((value, Effect { expires, has_stored_expiry, increment }))

@@ -12,6 +12,8 @@
 //!               since format 13 optionally: live kinds u8, noted kinds u8, HLC of the recount that noted them u64
 //! ```
 //!
+//! Since format 14, a float without a fraction has the kind [`WHOLE_FLOAT`], which does not widen a column of integers.
+//!
 //! A [recount](crate::shard::recount) **removes** a dead column by moving its row to the hash of its qualifier. It is
 //! then not listed, but a statement that names it still finds its family and its type.
 //!
@@ -52,6 +54,9 @@ const LOOKUP_KEYS_MAX: usize = 4_096;
 /// The state of a group to which the unattributed columns of its rows have been added.
 pub(crate) const ATTRIBUTED: u8 = 1;
 
+/// The kind of a float such as 15.0, which some clients write for an integer. No cell has the kind whose bit it takes.
+pub(crate) const WHOLE_FLOAT: Kinds = Kinds::NUMBER;
+
 /// A family and a qualifier.
 pub type CellName = (String, String);
 
@@ -84,7 +89,7 @@ impl IdGroup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CellColumn {
     /// The kinds of all values that were written.
-    pub kinds: Kinds,
+    pub(crate) kinds: Kinds,
     /// The time of the first write, or 0 if that precedes shard format 12.
     pub first_written: Hlc,
     /// The kinds of the values that the last recount found, and of later ones.
@@ -101,7 +106,12 @@ impl CellColumn {
 
     /// Returns the kinds that decide the type of the column's current values.
     pub fn current_kinds(self) -> Kinds {
-        Profile::from(self.kinds).or_live(self.live_kinds.into()).kinds
+        Profile::from(self.past_kinds()).or_live(resolved(self.live_kinds).into()).kinds
+    }
+
+    /// Returns the kinds that decide the type of all values that the column has had.
+    pub fn past_kinds(self) -> Kinds {
+        resolved(self.kinds)
     }
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self> {
@@ -161,6 +171,21 @@ pub(crate) fn value_kind(value: &Value) -> Kinds {
         Some(Kind::String(_)) => Kinds::STRING,
         Some(Kind::Bytes(_) | Kind::Json(_)) => Kinds::NESTED,
     }
+}
+
+/// Like [`value_kind`], but tells a [`WHOLE_FLOAT`] from other floats.
+pub(crate) fn precise_kind(value: &Value) -> Kinds {
+    match value_kind(value) {
+        Kinds::FLOAT if value.as_integer().is_some() => WHOLE_FLOAT,
+        kinds => kinds,
+    }
+}
+
+/// Replaces [`WHOLE_FLOAT`] with the kind that it counts as: an integer beside integers, and otherwise a float.
+pub(crate) fn resolved(kinds: Kinds) -> Kinds {
+    let others = Kinds(kinds.0 & !WHOLE_FLOAT.0);
+    let has_integers = Kinds::INT.within(others) || Kinds::WIDE_INT.within(others);
+    if others == kinds || has_integers { others } else { others.with(Kinds::FLOAT) }
 }
 
 /// If `key` is that of a column in the meta column family, returns its start up to the qualifier.
@@ -392,6 +417,20 @@ fn has_unattributed(view: &View) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_whole_float_takes_the_type_of_the_other_numbers() {
+        let float = |value| precise_kind(&Value { kind: Some(Kind::Float(value)) });
+        for (kinds, expected) in [
+            (float(15.0), Kinds::FLOAT),
+            (float(15.0).with(Kinds::INT), Kinds::INT),
+            (float(-3.0).with(Kinds::WIDE_INT), Kinds::WIDE_INT),
+            (float(15.0).with(float(0.5)).with(Kinds::INT), Kinds::INT.with(Kinds::FLOAT)),
+            (float(1e300).with(Kinds::INT), Kinds::INT.with(Kinds::FLOAT)),
+        ] {
+            assert_eq!(CellColumn::new(kinds, Hlc(7)).current_kinds(), expected);
+        }
+    }
 
     #[test]
     fn rows_match_their_golden_bytes() {

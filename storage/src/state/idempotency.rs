@@ -25,6 +25,10 @@ use crate::{
     shard::{apply_batch::ApplyBatch, decoded, rejected},
 };
 
+pub(super) fn key_conflict() -> Outcome {
+    rejected(Reason::KeyConflict, 0, "the idempotency key was already used for a different request".to_owned())
+}
+
 impl ApplyBatch {
     /// Returns the row of a key that was used within the window.
     fn stored_outcome(&self, idempotency: Idempotency) -> Result<Option<KeyOutcome>> {
@@ -48,8 +52,7 @@ impl ApplyBatch {
         let first = self.stored_outcome(idempotency)?.filter(|first| first.sequence >= idempotency.sequence);
         let Some(first) = first else { return Ok(None) };
         if (first.sequence, first.content_hash) != (idempotency.sequence, idempotency.content_hash) {
-            let detail = "the idempotency key was already used for a different request".to_owned();
-            return Ok(Some(rejected(Reason::KeyConflict, 0, detail)));
+            return Ok(Some(key_conflict()));
         }
 
         let mut outcome = first.outcome.unwrap_or_default();
@@ -79,7 +82,7 @@ impl ApplyBatch {
             outcome: Some(outcome.clone()),
             sequence: idempotency.sequence,
         };
-        let slice = self.slice();
+        let slice = self.key_slice();
         self.set(Family::Producers, key::key_outcome(self.keyspace, slice, idempotency), first.encode_to_vec());
         // The outcome of a transaction can contain the data of a player whom another shard erases later.
         if !matches!(outcome.result, Some(outcome::Result::Appended(_))) {

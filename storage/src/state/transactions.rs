@@ -26,6 +26,7 @@ use prost::Message;
 
 use super::{
     cells::{EvaluatedWrite, Evaluation, is_computed, without_patched},
+    idempotency::key_conflict,
     invariants::{SumMarks, Sums},
     prefetch::BULK_WRITES_MAX,
 };
@@ -99,7 +100,7 @@ impl ApplyBatch {
             };
 
             // The intent needs no preconditions, because they have passed and the player stays locked. Only the intent
-            // of the transaction's first player carries the idempotency key.
+            // of player number 0 carries the idempotency key.
             let intent = Intent {
                 properties,
                 write: Some(evaluated.into_intent(write)),
@@ -297,7 +298,7 @@ impl ApplyBatch {
             return Ok(outcome);
         }
 
-        let rejection = outcome::Result::Rejected(record.rejection.unwrap_or_default());
+        let Some(rejection) = record.rejection.map(outcome::Result::Rejected) else { return Ok(done(false)) };
         self.remember_for_producer(record.producer.as_ref(), rejection.clone())?;
         let outcome = Outcome { result: Some(rejection) };
         self.remember_outcome(record.idempotency, &outcome);
@@ -333,6 +334,10 @@ impl ApplyBatch {
             self.recent.note(part.writes.len(), || Token::of(player));
         }
         let first = self.first_outcome_of(part.idempotency)?;
+        if first.is_none() && self.first_outcome_of(part.former_idempotency)?.is_some() {
+            // That outcome numbers the players differently, so the node reads it separately.
+            return Ok(Some(key_conflict()));
+        }
         Ok(first.or_else(|| self.locks.conflict(players())).or_else(|| self.await_indexes(part)))
     }
 

@@ -59,7 +59,9 @@ fn columns_of(world: &World, ids: &Ids) -> BTreeMap<String, Kinds> {
     let columns = Columns::read(&views, ids, usize::MAX).expect("reads");
     let mut found = BTreeMap::new();
     for (family, qualifiers) in columns.narrow() {
-        found.extend(qualifiers.iter().map(|(qualifier, column)| (format!("{family}:{qualifier}"), column.kinds)));
+        found.extend(
+            qualifiers.iter().map(|(qualifier, column)| (format!("{family}:{qualifier}"), column.past_kinds())),
+        );
     }
     found
 }
@@ -139,7 +141,7 @@ fn a_read_skips_most_of_a_wide_family() {
     assert!(columns.wide().iter().eq(["mail"]) && columns.narrow().keys().eq(["stats"]));
     let found = columns.look_up(&BTreeSet::from(["e", "f", "level"])).expect("reads");
     let found: Vec<_> =
-        found.iter().map(|(name, column)| (name.1.as_str(), column.kinds, column.first_written.0 > 0)).collect();
+        found.iter().map(|(name, column)| (name.1.as_str(), column.past_kinds(), column.first_written.0 > 0)).collect();
     assert_eq!(found, [("e", Kinds::INT.with(Kinds::STRING), false), ("f", Kinds::STRING, true)]);
 }
 
@@ -250,4 +252,16 @@ fn a_recount_keeps_the_properties_that_are_written_while_it_runs() {
     let catalog = Catalog::of(&[world.view()]).expect("reads");
     let types: Vec<_> = catalog.iter().map(|(name, entry)| (name, entry.column_type)).collect();
     assert_eq!(types, [("again", ColumnType::Text), ("cured", ColumnType::Int), ("kept", ColumnType::Text)]);
+}
+
+#[test]
+fn a_whole_float_widens_a_column_of_integers_only_in_earlier_formats() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut world = new_world(dir.path());
+    for (format, cell) in [(13, "s:old"), (14, "s:new")] {
+        put(&mut world, format, "ann", &[cell], &Value { kind: Some(Kind::Float(15.0)) });
+        put(&mut world, format, "bob", &[cell], &Value { kind: Some(Kind::Int(20)) });
+    }
+    let found = columns_of(&world, &Ids::All);
+    assert_eq!((found["s:old"], found["s:new"]), (Kinds::INT.with(Kinds::FLOAT), Kinds::INT));
 }

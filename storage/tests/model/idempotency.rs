@@ -68,7 +68,7 @@ fn a_key_is_remembered_for_exactly_the_window_and_then_deleted() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
     // The world's clock advances by one millisecond per command.
-    world.apply(Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10 }));
+    world.apply(Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10, id_window_ms: 0 }));
     for other in 100..200 {
         let is_new = !send(&mut world, key_of(1, 7)).expect("is accepted").duplicate;
         assert_eq!(is_new, other % 5 == 0, "round {other}");
@@ -81,7 +81,7 @@ fn a_key_is_remembered_for_exactly_the_window_and_then_deleted() {
 fn keys_from_before_an_erasure_are_deleted_even_if_no_new_ones_arrive() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
-    let window = || Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10 });
+    let window = || Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10, id_window_ms: 0 });
     world.apply(window());
     send(&mut world, key_of(1, 7)).expect("is stored");
     world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p0".into() }));
@@ -100,14 +100,14 @@ fn keys_from_before_an_erasure_are_deleted_even_if_no_new_ones_arrive() {
 fn the_result_of_a_transaction_is_deleted_even_if_no_new_keys_arrive() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
-    let window = || Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10 });
+    let window = || Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10, id_window_ms: 0 });
     let has_key = |world: &World| described_rows(world).iter().any(|(kind, _)| *kind == "idempotency key");
     world.apply(window());
     world.apply(Body::RecordRejection(galoo_proto::command::RecordRejection {
         range: Some(TokenRange::FULL.into()),
         player_id: "p0".into(),
         idempotency: key_of(1, 7),
-        rejection: None,
+        rejection: Some(Default::default()),
         producer: None,
     }));
     assert!(has_key(&world));
@@ -152,6 +152,7 @@ fn key_and_transaction_formats_match_their_golden_bytes() {
             erased_hlc: None,
             alias_changes: Vec::new(),
             idempotency: key_of(10 + u64::from(player), 7),
+            former_idempotency: None,
         })
     };
     for (player, amount) in [(0, 1), (1, 2), (2, -1)] {

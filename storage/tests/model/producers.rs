@@ -2,7 +2,7 @@
 
 use galoo_proto::{
     command::{RegisterProducer, SetEventIdWindow, rejection::Reason},
-    limits::{EVENT_ID_WINDOW_MS_DEFAULT, OUTCOME_BYTES_MAX, PRODUCER_OUTCOME_BYTES_MAX, PRODUCERS_MAX},
+    limits::{KEY_WINDOW_MS_DEFAULT, OUTCOME_BYTES_MAX, PRODUCER_OUTCOME_BYTES_MAX, PRODUCERS_MAX},
 };
 
 use super::*;
@@ -325,7 +325,7 @@ fn event_id_deduplication_does_not_depend_on_apply_batching() {
         Command { version: 1, hlc: Hlc::from_millis(at_ms).0, body: Some(append(None, vec![named])) }.encode_to_vec()
     };
     let window = |at_ms: u64, window_ms| {
-        let body = Some(Body::SetEventIdWindow(SetEventIdWindow { window_ms }));
+        let body = Some(Body::SetEventIdWindow(SetEventIdWindow { window_ms, id_window_ms: 0 }));
         Command { version: 1, hlc: Hlc::from_millis(at_ms).0, body }.encode_to_vec()
     };
     // Three time slices of a short window, then a long window. The first slice has been deleted by then.
@@ -393,9 +393,10 @@ fn event_ids_are_deduplicated_within_the_window() {
             other => panic!("{other:?}"),
         }
     };
-    let window =
-        |world: &mut World, window_ms| drop(world.apply(Body::SetEventIdWindow(SetEventIdWindow { window_ms })));
-    let (day, start) = (EVENT_ID_WINDOW_MS_DEFAULT, 10_000_000);
+    let window = |world: &mut World, window_ms| {
+        drop(world.apply(Body::SetEventIdWindow(SetEventIdWindow { window_ms, id_window_ms: 0 })))
+    };
+    let (day, start) = (KEY_WINDOW_MS_DEFAULT, 10_000_000);
     assert_eq!(send(&mut world, start, None, &[(0, "a"), (0, "b"), (1, "a"), (0, "a"), (0, "")]), (4, 1));
     assert_eq!(send(&mut world, start + 1, Some(1), &[(0, "a"), (0, "c"), (0, "")]), (2, 1), "of whatever producer");
     assert_eq!(send(&mut world, start + 1, Some(1), &[(0, "a"), (0, "c"), (0, "")]), (2, 1), "as the first time");

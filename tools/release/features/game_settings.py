@@ -1,7 +1,7 @@
-"""A protected game with a leader zone, a retention that has not started, and a game that was restored from it."""
+"""A protected game with a leader zone, and a restored game whose retention is paused."""
 
 from feature_site import REPOSITORY
-from feature_steps import ZONE, Step, galoo
+from feature_steps import ZONE, galoo
 from nodes import wait_until
 
 from features.feature import Feature, Steps, append, event, query
@@ -15,12 +15,10 @@ class GameSettings(Feature):
         yield galoo("game alter vault --history-retention 36500d")
         yield galoo(f"game alter vault --protected true --leader-zone {ZONE}")
         yield append("brief", event("ann", "login", 1), event("bob", "login", 2))
-        # The unit is ambiguous and the events are old, so none expires for a day.
-        yield galoo("game alter brief --retention 6m")
 
     def unflushed_writes(self) -> Steps:
         yield galoo(f"backup restore --from {REPOSITORY} --game brief --as revived")
-        yield galoo("game alter revived --protected true")
+        yield galoo("game alter revived --retention 6min --protected true")
         # The schedule backs up a restored game. The crash must not interrupt that.
         listing = ["backup", "list", "--from", REPOSITORY]
         wait_until("the restored game has a backup", lambda: len(self.original.galoo(*listing)[0]["backups"]) > 1)
@@ -32,6 +30,5 @@ class GameSettings(Feature):
             yield galoo("game drop revived", REFUSED)
 
     def local_reads(self) -> Steps:
-        yield Step(["sql", "brief", COUNT], [[2]], expires=True)
         # The retention of a restored game stays paused.
         yield query("revived", COUNT, [[2]])

@@ -13,7 +13,7 @@ from features.feature import Feature, Steps, append, event, put_cells, query, st
 
 GAME = "atlas"
 PASSWORD = "reporter-password"
-TOKYO = "event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Asia/Tokyo'"
+TOKYO = "event_time AT TIME ZONE 'Asia/Tokyo'"
 
 # Expressions over one event, by view and column.
 VIEWS = {
@@ -21,9 +21,9 @@ VIEWS = {
         "utc": "event_time",
         "tokyo": TOKYO,
         "tokyo_day": f"({TOKYO})::date",
-        "instant": "event_time AT TIME ZONE 'UTC'",
-        "read_as_tokyo": "event_time AT TIME ZONE 'Asia/Tokyo'",
-        "in_session": "event_time::timestamptz",
+        "without_zone": "event_time AT TIME ZONE 'UTC'",
+        "read_as_tokyo": "event_time::timestamp AT TIME ZONE 'Asia/Tokyo'",
+        "in_session": "event_time::timestamp",
         "as_text": "event_time::text",
         "as_json": "to_jsonb(event_time)",
     },
@@ -42,7 +42,6 @@ VIEWS = {
     "comparisons": {
         "after_date": "event_time >= '2024-01-02'",
         "at_time": "event_time = '2024-01-01 12:00:00'",
-        # The offset of a constant without a type is ignored.
         "after_offset": "event_time >= '2024-01-02 00:00+09'",
         "after_instant": "event_time >= '2024-01-02 00:00+09'::timestamptz",
         "before_timestamp": "event_time < timestamp '2024-01-02 02:00'",
@@ -89,7 +88,7 @@ AGGREGATES = {
     "second_date": "SELECT count(*) AS n FROM events WHERE event_time::date = '2024-01-02'",
     "utc_days": "SELECT date_trunc('day', event_time) AS day, count(*) AS n FROM events GROUP BY 1",
     "tokyo_days": f"SELECT ({TOKYO})::date AS day, count(*) AS n FROM events GROUP BY 1",
-    "nested": "SELECT n, utc::date AS day, utc AT TIME ZONE 'UTC' AT TIME ZONE 'Asia/Tokyo' AS tokyo FROM zones",
+    "nested": "SELECT n, utc::date AS day, utc AT TIME ZONE 'Asia/Tokyo' AS tokyo FROM zones",
 }
 
 ROLLUPS = {
@@ -107,8 +106,8 @@ DIGEST = (
     f"n, ({TOKYO})::text AS tokyo, date_trunc('day', event_time)::text AS day, event_time::date::text AS as_date, "
     "date_format(event_time, '%H:%M') AS formatted, to_char(event_time, '%H:%M') AS clock, device ->> 'os' AS os"
 )
-# It selects the event at 21:30 if the offsets are ignored, and otherwise none.
-EVENING = "event_time > '2024-01-01 21:00+09' AND event_time < '2024-01-02 00:00+09'"
+# It selects the event at 21:30 UTC, and none if the offsets are ignored.
+EVENING = "event_time > '2024-01-02 06:00+09' AND event_time < '2024-01-02 09:00+09'"
 NOTIFIED = f"SELECT {DIGEST}, event_time, n + 1, upper(player_id) FROM events WHERE {EVENING}"
 STAMP = (
     "UPDATE players SET \"card:label\" = to_char(joined::timestamp, '%H:%M') || ' ' "

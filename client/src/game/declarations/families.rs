@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use galoo_proto::{
     admin::{DefineFamilyRequest, ListFamiliesRequest},
-    changes::RETENTION_MS_DEFAULT,
     value::FamilyDefinition,
 };
 use tonic::Code;
@@ -13,19 +12,19 @@ use crate::game::{Error, Game, Result, millis_rounded_up};
 
 impl Game {
     /// Logs the changes of a family for [`Game::watch`], and retains them for at least `retention`: one second to 100
-    /// years, by default a day. The family's other settings remain.
+    /// years. By default, a tracked family keeps its retention and another one gets a day. Its other settings remain.
     pub async fn track_changes(&self, family: &str, retention: Option<Duration>) -> Result<()> {
         // A retention of 0 would stop the tracking, whereas the node refuses 1 ms as too short.
-        let retention_ms = retention.map_or(RETENTION_MS_DEFAULT, |retention| millis_rounded_up(retention).max(1));
+        let retention_ms = retention.map(|retention| millis_rounded_up(retention).max(1));
         self.set_changes_retention(family, retention_ms).await
     }
 
     /// Stops logging the changes of a family. Fails with the code `not_found` if the family has no declaration.
     pub async fn untrack_changes(&self, family: &str) -> Result<()> {
-        self.set_changes_retention(family, 0).await
+        self.set_changes_retention(family, Some(0)).await
     }
 
-    async fn set_changes_retention(&self, name: &str, retention_ms: u64) -> Result<()> {
+    async fn set_changes_retention(&self, name: &str, retention_ms: Option<u64>) -> Result<()> {
         // A declaration replaces the previous one, so it must repeat the other settings.
         let request = ListFamiliesRequest { game: self.name().to_owned() };
         let pending =
@@ -33,14 +32,14 @@ impl Game {
         let families = pending.await?.families;
         let declared = match families.into_iter().find(|family| family.name == name) {
             Some(family) => family,
-            None if retention_ms == 0 => {
+            None if retention_ms == Some(0) => {
                 let message = format!("game {:?} has no declared family {name:?}", self.name());
                 return Err(Error::status(Code::NotFound, message));
             }
-            None => FamilyDefinition { name: name.to_owned(), versions_max: 1, ..Default::default() },
+            None => FamilyDefinition::undeclared(name),
         };
 
-        let family = FamilyDefinition { changes_retention_ms: retention_ms, ..declared };
+        let family = declared.tracked(retention_ms);
         let request = DefineFamilyRequest { game: self.name().to_owned(), family: Some(family) };
         let pending =
             self.client.call_admin(&request, |mut admin, request| async move { admin.define_family(request).await });

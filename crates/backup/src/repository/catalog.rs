@@ -73,7 +73,10 @@ impl Manifest {
 
     /// Returns the range of pieces that continue the backup. Some of them may be missing.
     pub(super) fn pieces(&self, chains: &Chains) -> Range<u64> {
-        let last = chains.get(&self.chain).and_then(BTreeSet::last);
+        // Retention keeps the piece before a backup's first one, so a lost piece does not look like an expired archive.
+        let has_expired =
+            |numbers: &BTreeSet<u64>| self.is_manual && numbers.first().is_some_and(|first| *first > self.first_piece);
+        let last = chains.get(&self.chain).filter(|numbers| !has_expired(numbers)).and_then(BTreeSet::last);
         self.first_piece..last.map_or(0, |last| last.saturating_add(1)).max(self.first_piece)
     }
 }

@@ -44,6 +44,9 @@ impl Repository {
     /// Returns the repository if it belongs to the cluster.
     pub(crate) fn owned_by(self, cluster_id: &str, location: &str) -> Result<Self> {
         if self.marker.cluster_id == cluster_id {
+            if let Some(dir) = self.location.uri.strip_prefix("file://") {
+                galoo_objects::make_private(dir.as_ref());
+            }
             return Ok(self);
         }
         Err(Error::Refused(format!(

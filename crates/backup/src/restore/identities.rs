@@ -33,7 +33,7 @@ fn renumber(ids: BTreeSet<u64>, free: u64) -> (BTreeMap<u64, u64>, u64, u64) {
 pub(super) fn stage(
     Original { catalog, game, shards }: Original<'_>,
     target: NextIds,
-    replicas: u32,
+    (replicas, wanted_replicas): (u32, u32),
     restored: Restored,
 ) -> Result<(StageGame, NewIds)> {
     let old = GameId(game.id);
@@ -101,6 +101,7 @@ pub(super) fn stage(
         name: format!("_restoring_{:016x}", rand::random::<u64>()),
         shards: shards.len() as u32,
         replicas,
+        wanted_replicas,
         invariants,
         indexes,
         // The tables belong to the original game, and may have events from after the restored time.

@@ -285,7 +285,9 @@ impl<'a> Job<'a> {
         if wanted == 0 && replicas < game.replicas {
             let name = &game.name;
             let had = game.replicas;
-            self.progress.note(format!("game {name:?} had {had} replicas and gets {replicas}, to fit this cluster"));
+            self.progress.note(format!(
+                "game {name:?} had {had} replicas and gets {replicas}, until this cluster has enough nodes"
+            ));
         }
         Ok(replicas)
     }
@@ -454,7 +456,10 @@ impl<'a> Job<'a> {
             event_id_prefix: rand::random_range(1 << 32..1 << 53),
         };
         let original = Original { catalog: &self.source.catalogs.at, game: game.record, shards: &game.shards };
-        Ok(identities::stage(original, self.node.meta().next_ids(), game.replicas, restored)?)
+        let grows =
+            self.request.replicas == 0 && self.node.local().cluster_version() >= galoo_proto::ClusterVersion::V5;
+        let wanted_replicas = if grows { game.record.replicas.max(game.record.wanted_replicas) } else { 0 };
+        Ok(identities::stage(original, self.node.meta().next_ids(), (game.replicas, wanted_replicas), restored)?)
     }
 
     /// Stages a game and lets the nodes start its groups. Returns its new id.

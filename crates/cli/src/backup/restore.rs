@@ -63,7 +63,7 @@ pub struct RestoreArgs {
     #[arg(long = "as", value_name = "NAME", requires = "game")]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     new_name: Option<String>,
-    /// Replicas of each shard: 1, 3 or 5 [default: as in the backup, or fewer if the cluster is too small]
+    /// Replicas of each shard: 1, 3 or 5 [default: as in the backup, or fewer while the cluster is too small]
     #[arg(long)]
     replicas: Option<u32>,
     /// Download, verify and replay the backup, but do not change the cluster

@@ -27,9 +27,6 @@ pub(super) fn job(operation: &str, job: &Job, as_json: bool) -> Result<(), Failu
 pub(super) fn completed(job: &Job, backup: &BackupSummary, as_json: bool) -> Result<(), Failure> {
     let BackupSummary { id, time_ms, bytes, bytes_new, .. } = *backup;
     let omitted = &backup.omitted_games;
-    if !omitted.is_empty() {
-        output::stderr_line(format_args!("warning: the backup lacks unavailable games: {}", omitted.join(", ")));
-    }
     if as_json {
         let location = &job.location;
         return output::line(json!({

@@ -5,16 +5,15 @@ use galoo_client::{Client, random_key};
 use galoo_proto::{
     command::Rejection,
     data::{TransactRequest, Transacted},
-    limits::{EVENT_TIME_UNSET, IDEMPOTENCY_KEY_BYTES_MAX},
+    limits::IDEMPOTENCY_KEY_BYTES_MAX,
 };
 
-use super::now_ms;
 use crate::Failure;
 
 #[derive(Args)]
 pub(super) struct KeyArgs {
-    /// Repeating the command with this key returns the first result and changes nothing, within the game's event id
-    /// window [default: a random key]
+    /// Repeating the command with this key returns the first result and changes nothing, by default for 24
+    /// hours [default: a random key]
     #[arg(long, value_name = "KEY", value_parser = parse_key)]
     idempotency_key: Option<String>,
 }
@@ -56,6 +55,16 @@ fn parse_key(key: &str) -> Result<String, String> {
     }
 }
 
+/// Converts the error of a write with an idempotency key. If the write may have been applied, the failure names the key.
+pub(super) fn write_failure(error: galoo_client::Error, key: &str) -> Failure {
+    if !error.is_uncertain() {
+        return error.into();
+    }
+    Failure::OutcomeUnknown(format!(
+        "{error}; the write may have been applied, so repeat it only with --idempotency-key {key}"
+    ))
+}
+
 impl KeyArgs {
     pub(super) fn is_given(&self) -> bool {
         self.idempotency_key.is_some()
@@ -65,19 +74,14 @@ impl KeyArgs {
         self.idempotency_key.clone().unwrap_or_else(random_key)
     }
 
-    /// Returns the default event time. With the user's key the server sets it, because a repeat of the command must
-    /// send the same content.
-    pub(super) fn event_time_ms(&self) -> i64 {
-        if self.is_given() { EVENT_TIME_UNSET } else { now_ms() }
-    }
-
     /// Commits a transaction. A random key is a duplicate only of this command's own attempts, which is not reported.
     pub(super) async fn commit(
         &self,
         client: &Client,
         request: TransactRequest,
     ) -> Result<Result<Transacted, Rejection>, Failure> {
-        let mut outcome = client.transact(request).await?;
+        let key = request.idempotency_key.clone();
+        let mut outcome = client.transact(request).await.map_err(|error| write_failure(error, &key))?;
         if let Ok(committed) = &mut outcome {
             committed.duplicate &= self.is_given();
         }

@@ -144,7 +144,7 @@ fn writes(args: &TransactArgs, families: &[FamilyDefinition]) -> Result<Vec<Play
     for [player, event_type, properties] in args.event.as_chunks::<3>().0 {
         let event = Event {
             player_id: player.clone(),
-            event_time_ms: args.key.event_time_ms(),
+            event_time_ms: galoo_proto::limits::EVENT_TIME_UNSET,
             event_type: event_type.clone(),
             properties: properties.clone(),
             event_id: String::new(),

@@ -1,4 +1,4 @@
-//! Sets a game's retention, whose cutoff never moves back, so that a mistake cannot be undone.
+//! Announces a game's new retention, whose cutoff never moves back, so that a mistake cannot be undone.
 
 use std::{
     pin::pin,
@@ -8,73 +8,38 @@ use std::{
 use futures::TryStreamExt;
 use galoo_client::Client;
 use galoo_proto::{
-    admin::{ConfigureGameRequest, Game},
     data::{EventFilter, Projection, ScanGameRequest},
-    duration::{duration_or_never_ms, duration_text},
-    limits::RETENTION_DELAY_MS,
+    duration::duration_text,
 };
 
-use crate::{Failure, loss::LossArgs, output};
+use crate::{Failure, loss::LossArgs};
 
 /// A loss of this many events is large. They are counted no further.
 pub(super) const LARGE_EVENTS: u64 = 1_000;
 /// How long the events that would expire are counted. The command continues without the number.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The value of `--retention`.
-#[derive(Clone, Copy)]
-pub struct Retention {
-    /// 0 means forever.
-    pub(super) ms: u64,
-    /// The unit is `m`, which may have been meant as months.
-    is_ambiguous: bool,
-}
-
-impl Retention {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self { ms: duration_or_never_ms(text)?, is_ambiguous: text.ends_with('m') })
+/// States what a new retention of `retention_ms` deletes.
+pub(super) async fn announce(client: &Client, name: &str, retention_ms: u64, loss: &LossArgs) -> Result<(), Failure> {
+    // The node reports a missing game or a protected one.
+    let games = client.list_games().await?;
+    let Some(game) = games.iter().find(|game| game.name == name && retention_ms > 0) else { return Ok(()) };
+    let is_waiting = game.retention_starts_ms > unix_ms();
+    let is_shorter = game.events_retention_ms == 0 || retention_ms < game.events_retention_ms;
+    if (game.protected && is_shorter) || !(is_shorter || is_waiting) {
+        return Ok(());
     }
 
-    /// States what the retention deletes. If it may be a mistake, sets it with a delay and returns the game.
-    pub(super) async fn guard(self, client: &Client, name: &str, loss: &LossArgs) -> Result<Option<Game>, Failure> {
-        // The node reports a missing game or a protected one.
-        let games = client.list_games().await?;
-        let Some(game) = games.iter().find(|game| game.name == name && self.ms > 0) else { return Ok(None) };
-        let is_waiting = game.retention_starts_ms > unix_ms();
-        let is_shorter = game.events_retention_ms == 0 || self.ms < game.events_retention_ms;
-        if (game.protected && is_shorter) || !(is_shorter || is_waiting) {
-            return Ok(None);
-        }
-
-        let text = duration_text(self.ms);
-        if self.is_ambiguous && !loss.now && count_older(client, name, self.ms.max(RETENTION_DELAY_MS)).await != Some(0)
-        {
-            let request = ConfigureGameRequest {
-                game: name.to_owned(),
-                delayed_retention_ms: Some(self.ms),
-                ..Default::default()
-            };
-            let game = client.configure_game(request).await?;
-            let starts = output::time_text(game.retention_starts_ms.cast_signed());
-            output::stderr_line(format_args!(
-                "warning: m means minutes, so this would delete events that are older than a day. No event expires \
-                 before {starts} UTC. For months, set the retention again in days, such as 180d. To start at once, \
-                 pass --now or write the unit as min"
-            ));
-            return Ok(Some(game));
-        }
-
-        let (events, is_large) = match count_older(client, name, self.ms).await {
-            Some(0) => return Ok(None),
-            Some(count @ ..LARGE_EVENTS) => (format!("the {count} events"), false),
-            Some(_) => (format!("the {LARGE_EVENTS} or more events"), true),
-            None => ("all events".to_owned(), true),
-        };
-        let unit = if self.is_ambiguous { " (minutes)" } else { "" };
-        let lost = format!("this permanently deletes {events} of game {name} that are older than {text}{unit}");
-        loss.announce(&lost, is_large).await;
-        Ok(None)
-    }
+    let (events, is_large) = match count_older(client, name, retention_ms).await {
+        Some(0) => return Ok(()),
+        Some(count @ ..LARGE_EVENTS) => (format!("the {count} events"), false),
+        Some(_) => (format!("the {LARGE_EVENTS} or more events"), true),
+        None => ("all events".to_owned(), true),
+    };
+    let text = duration_text(retention_ms);
+    loss.announce(&format!("this permanently deletes {events} of game {name} that are older than {text}"), is_large)
+        .await;
+    Ok(())
 }
 
 pub(super) fn unix_ms() -> u64 {

@@ -89,8 +89,7 @@ pub(super) async fn connect(SessionArgs { game, pg_addr, connection }: &SessionA
     let login = login(connection, user.as_deref(), ca_pem.is_some())?;
     let target = match pg_addr {
         Some(addr) => Target::given(addr)?,
-        // An insecure node needs no credentials on gRPC, where a password would travel in plaintext.
-        None => Target::find(connection, login.as_ref().filter(|_| ca_pem.is_some())).await?,
+        None => Target::find(connection, login.as_ref()).await?,
     };
     let mut config = Config::new();
     for host in &target.hosts {

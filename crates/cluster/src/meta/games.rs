@@ -25,7 +25,12 @@ impl MetaState {
 
     /// Creates a game whose groups have the nodes in `placement`, which repeats if it is too short. Without a
     /// placement, the groups go round robin over the active nodes.
-    pub(super) fn create_game(&mut self, create: CreateGame, placement: &[GroupNodes]) -> Applied {
+    pub(super) fn create_game(
+        &mut self,
+        create: CreateGame,
+        placement: &[GroupNodes],
+        wanted_replicas: u32,
+    ) -> Applied {
         if self.games.contains_key(&create.name) {
             return refused(Reason::GameExists, 0, 0);
         }
@@ -56,7 +61,7 @@ impl MetaState {
         let id = GameId(self.next.game.max(1));
         let first = self.next.shard.max(FIRST_SHARD.0);
         let CreateGame { name, shards, replicas: copies, .. } = create;
-        let game = GameRecord { id: id.0, name, shards, replicas: copies, ..Default::default() };
+        let game = GameRecord { id: id.0, name, shards, replicas: copies, wanted_replicas, ..Default::default() };
         let (outcome, mut changes) = self.store_game(game);
 
         // Adjacent shards share a group, and the groups are of roughly equal size.
@@ -116,7 +121,10 @@ impl MetaState {
         if !(1..=REPLICAS_MAX).contains(&(set.replicas as usize)) {
             return refused(Reason::ReplicasInvalid, REPLICAS_MAX as u64, set.replicas.into());
         }
-        if !(set.is_default && game.maintains_replicas) {
+        if !set.is_default {
+            game.wanted_replicas = 0;
+        }
+        if !(set.is_default && game.maintains_replicas) || set.replicas <= game.wanted_replicas {
             game.replicas = set.replicas;
             game.maintains_replicas = true;
         }

@@ -121,7 +121,8 @@ mod tests {
         let (mut state, mut apply) = of_one_node();
         let create = |name: &str, reads: &[&str], replace| {
             let reads = reads.iter().map(|read| (*read).to_owned()).collect();
-            let view = ViewDefinition { name: name.into(), query: "SELECT 1".into(), reads, is_metric: false };
+            let view =
+                ViewDefinition { name: name.into(), query: "SELECT 1".into(), reads, ..ViewDefinition::default() };
             let view = Some(view);
             Body::CreateView(CreateView { game: "sc2".into(), view, replace })
         };

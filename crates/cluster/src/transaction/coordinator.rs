@@ -185,7 +185,7 @@ impl Coordinator {
     }
 
     fn on_prepares(&mut self, responses: &[Response], is_expired: bool) -> Option<Step<Verdict>> {
-        let first_token = self.plan.tokens()[0];
+        let key_token = self.plan.key_token();
         let mut first_result = None;
         let mut rejection = None;
         let mut failure = None;
@@ -201,7 +201,7 @@ impl Coordinator {
                 Some(outcome::Result::Locked(lock)) => blockers.push(*lock),
                 Some(outcome::Result::ClaimsNeeded(more)) => needed.extend_from_slice(&more.claims),
                 Some(outcome::Result::Committed(first)) => first_result = Some(Verdict::Committed(first.clone())),
-                Some(outcome::Result::Rejected(rejected)) if participant.range.contains(first_token) => {
+                Some(outcome::Result::Rejected(rejected)) if participant.range.contains(key_token) => {
                     first_result = Some(Verdict::Rejected(rejected.clone()));
                 }
                 Some(outcome::Result::Rejected(rejected)) => rejection = rejection.or(Some(rejected.clone())),
@@ -270,7 +270,7 @@ impl Coordinator {
                 self.abort(sequel)
             }
             Some(outcome::Result::Rejected(rejection)) => {
-                let is_recorded = self.home_shard.1.contains(self.plan.tokens()[0]);
+                let is_recorded = self.home_shard.1.contains(self.plan.key_token());
                 self.abort(self.after_rejection(rejection.clone(), is_recorded))
             }
             Some(outcome::Result::Locked(lock)) => self.wait_or_die(*lock, is_expired),
@@ -303,7 +303,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns the sequel of a rejection. With a key, it is final only once the first player's shard has stored it: an
+    /// Returns the sequel of a rejection. With a key, it is final only once the key's shard has stored it: an
     /// earlier request may have committed, and a delayed one still could.
     fn after_rejection(&self, rejection: Rejection, is_recorded: bool) -> Sequel {
         if is_recorded || (self.plan.idempotency.is_none() && self.plan.producer.is_none()) {
@@ -314,14 +314,8 @@ impl Coordinator {
     }
 
     fn record_request(&self, rejection: Rejection, shards: &ShardRanges) -> Request {
-        let (shard, range) = shards.find(self.plan.tokens()[0]);
-        let record = RecordRejection {
-            range: Some(range.into()),
-            player_id: self.plan.first_player().to_owned(),
-            idempotency: self.plan.idempotency,
-            rejection: Some(rejection),
-            producer: self.plan.producer.clone(),
-        };
+        let (shard, range) = shards.find(self.plan.key_token());
+        let record = RecordRejection { range: Some(range.into()), ..self.plan.record(Some(rejection)) };
         Request { shard, body: Body::RecordRejection(record) }
     }
 
@@ -337,7 +331,7 @@ impl Coordinator {
     fn resolve(&mut self, committed: Option<Committed>, sequel: Sequel) -> Option<Step<Verdict>> {
         let holders = || self.participants.iter().filter(|participant| participant.may_hold_locks);
         let tokens = self.plan.tokens().iter().filter(|token| holders().any(|holder| holder.range.contains(**token)));
-        let resolution = Resolution::new(self.id, committed, tokens.copied().collect(), Some(self.plan.tokens()[0]));
+        let resolution = Resolution::new(self.id, committed, tokens.copied().collect(), Some(self.plan.key_token()));
         self.phase = Phase::Resolve(resolution, sequel);
         None
     }

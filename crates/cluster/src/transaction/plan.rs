@@ -6,7 +6,7 @@ use galoo_proto::{
     Hlc, Token, TokenRange,
     command::{
         AliasChange, Committed, Idempotency, MutatePlayer, Mutated, PlayerResult, ProducerMutation, PropertyKinds,
-        Rejection, TransactionPart, rejection::Reason,
+        RecordRejection, Rejection, TransactionPart, rejection::Reason,
     },
     data::{TransactRequest, Transacted, Values},
     index::{Claim, ClaimsNeeded, RowClaims},
@@ -33,7 +33,11 @@ pub struct Plan {
     tokens: Vec<Token>,
     spans: Vec<WriteSpan>,
     properties: Vec<PropertyKinds>,
+    /// The position in `writes` of each player's number in commands and outcomes. Empty if the two are equal.
+    positions: Vec<u32>,
     pub(super) idempotency: Option<Idempotency>,
+    /// See [`TransactionPart::former_idempotency`].
+    former_idempotency: Option<Idempotency>,
     pub(super) source: bool,
     pub(super) sink: bool,
     pub(super) sources: Vec<String>,
@@ -77,7 +81,9 @@ impl Plan {
             tokens,
             spans,
             properties,
+            positions: Vec::new(),
             idempotency,
+            former_idempotency: None,
             source,
             sink,
             sources,
@@ -88,6 +94,35 @@ impl Plan {
             row_claims: Vec::new(),
             producer: None,
         }
+    }
+
+    /// Replaces the plan's key by one that belongs to the set of its players, in whatever order a request lists them.
+    ///
+    /// The players are numbered in the order of their ids, so that the same shard stores the key, and a stored outcome
+    /// fits every such request. The plan's previous key is still checked, because earlier releases stored it.
+    pub fn with_key_of_set(mut self, key: Idempotency) -> Self {
+        self.positions = (0..).take(self.writes.len()).collect();
+        self.positions.sort_unstable_by_key(|position| &self.writes[*position as usize].player_id);
+        self.former_idempotency = self.idempotency.replace(key);
+        self
+    }
+
+    /// Returns the plan as it was before [`Self::with_key_of_set`], or `None` without such a call.
+    pub fn with_former_key(&self) -> Option<Self> {
+        let idempotency = Some(self.former_idempotency?);
+        Some(Self { positions: Vec::new(), idempotency, former_idempotency: None, ..self.clone() })
+    }
+
+    /// Returns the position in `writes` of the player with a number. Rows that claims have added keep their place.
+    fn position(&self, number: u32) -> usize {
+        self.positions.get(number as usize).copied().unwrap_or(number) as usize
+    }
+
+    /// Returns the number of the player at each position in `writes`.
+    fn numbers(&self) -> Vec<u32> {
+        let mut numbers = vec![0; self.writes.len()];
+        (0..).take(self.writes.len()).for_each(|number| numbers[self.position(number)] = number);
+        numbers
     }
 
     /// Creates a transaction that only changes claims. There must be at least one.
@@ -113,6 +148,7 @@ impl Plan {
         let ids = self.writes.iter().map(|write| write.player_id.clone());
         let mut positions: HashMap<String, u32> = ids.zip(0..).collect();
         self.row_claims = vec![RowClaims::default(); self.writes.len()];
+        let numbers = self.numbers();
 
         for claim in &mut self.claims {
             let rows: Vec<String> = claims::rows(claim).collect();
@@ -125,7 +161,7 @@ impl Plan {
                     self.row_claims.push(RowClaims::default());
                 }
                 if number == 0 {
-                    claim.player = position;
+                    claim.player = numbers.get(position as usize).copied().unwrap_or(position);
                 }
                 self.row_claims[position as usize].claims.push(claim.clone());
             }
@@ -159,13 +195,26 @@ impl Plan {
         Self { erased, ..self }
     }
 
-    /// Returns the token of each distinct player. The first player's shard stores the idempotency key.
+    /// Returns the token of each distinct player.
     pub fn tokens(&self) -> &[Token] {
         &self.tokens
     }
 
-    pub(super) fn first_player(&self) -> &str {
-        &self.writes[0].player_id
+    /// Returns the token of the player whose shard stores the idempotency key.
+    pub fn key_token(&self) -> Token {
+        self.tokens[self.position(0)]
+    }
+
+    /// Returns the command that stores `rejection` as the result of the plan's key or producer, unless that has one.
+    /// Without a rejection, the command only reads the result.
+    pub fn record(&self, rejection: Option<Rejection>) -> RecordRejection {
+        RecordRejection {
+            range: None,
+            player_id: self.writes[self.position(0)].player_id.clone(),
+            idempotency: self.idempotency,
+            rejection,
+            producer: self.producer.clone(),
+        }
     }
 
     pub(super) fn has_events_outside(&self, range: TokenRange) -> bool {
@@ -185,9 +234,11 @@ impl Plan {
             _ if writes.len() == self.writes.len() => self.properties.clone(),
             events => PropertyList::new(&self.properties).named_by(events),
         };
+        let numbers = self.numbers();
         TransactionPart {
             properties,
-            idempotency: self.idempotency.filter(|_| players.first() == Some(&0)),
+            idempotency: self.idempotency.filter(|_| range.contains(self.key_token())),
+            former_idempotency: self.former_idempotency.filter(|_| players.first() == Some(&0)),
             erased_hlc: self.erased.filter(|_| players.first() == Some(&0)).map(|time| time.0),
             alias_changes: players
                 .iter()
@@ -197,7 +248,7 @@ impl Plan {
             claims: players.iter().filter_map(|player| self.row_claims.get(*player as usize)).cloned().collect(),
             producer: self.producer.clone().filter(|_| players.first() == Some(&0)),
             writes,
-            players,
+            players: players.iter().map(|position| numbers[*position as usize]).collect(),
         }
     }
 
@@ -205,7 +256,7 @@ impl Plan {
     pub fn transacted(&self, committed: &Committed) -> Transacted {
         let mut by_player: Vec<_> = self.writes.iter().map(|write| (write.mutations.iter(), [].iter())).collect();
         for result in &committed.results {
-            if let Some((_, computed)) = by_player.get_mut(result.player as usize) {
+            if let Some((_, computed)) = by_player.get_mut(self.position(result.player)) {
                 *computed = result.computed.iter();
             }
         }
@@ -225,7 +276,7 @@ impl Plan {
     /// Converts the positions in a shard's rejection, which count players and merged writes, to those of the request.
     pub fn rejection(&self, mut rejection: Rejection) -> Rejection {
         let Some(player) = rejection.write.take() else { return rejection };
-        let spans = (0u32..).zip(&self.spans).filter(|(_, span)| span.player == player as usize);
+        let spans = (0u32..).zip(&self.spans).filter(|(_, span)| span.player == self.position(player));
         for (write, span) in spans {
             let length = match rejection.reason() {
                 Reason::PreconditionFailed => span.preconditions,

@@ -3,7 +3,7 @@
 //! A cell is never changed into a value that it may not mean. Digits with leading zeros stay text, and `1,234` is read
 //! only if the decimal mark is known.
 
-use std::str::FromStr;
+use std::{collections::HashSet, str::FromStr};
 
 use crate::{
     counted,
@@ -69,7 +69,7 @@ impl DecimalMark {
 }
 
 /// Removes the padding around a cell, and the quotes that the parser kept because padding preceded them.
-pub(super) fn trimmed(cell: &str) -> &str {
+pub fn trimmed(cell: &str) -> &str {
     let inner = cell.trim_matches(|letter: char| letter.is_whitespace() || letter == '\0' || letter == '\u{feff}');
     let unquoted = inner.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     unquoted.filter(|_| cell.starts_with(' ')).unwrap_or(inner)
@@ -135,31 +135,19 @@ impl Oddity {
     }
 }
 
-/// How an import reads a column, for a caller that splits the rows itself.
+/// The value of a cell that is not null.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Sampled<'a> {
-    /// All cells are text.
+pub enum Cell {
+    /// A number, a boolean, an object or an array, as JSON.
+    Json(String),
+    /// NaN or an infinity, which JSON cannot hold.
+    NonFinite,
+    /// The cell's text.
     Text,
-    /// The cells are numbers or booleans. This is the first that is not spelled as in JSON, if any.
-    Typed(Option<&'a str>),
 }
 
-impl<'a> Sampled<'a> {
-    /// Judges a column by its first cells.
-    pub fn of(name: &str, cells: &[&'a str]) -> Self {
-        let trimmed_cells: Vec<&str> = cells.iter().map(|cell| trimmed(cell)).collect();
-        if Column::new(name.to_owned(), &trimmed_cells).kind == Type::Text {
-            return Self::Text;
-        }
-        let is_json = |cell: &str| {
-            matches!(cell, "true" | "false") || DecimalMark::Point.read(cell).is_some_and(|number| number == cell)
-        };
-        Self::Typed(cells.iter().copied().find(|cell| !is_json(cell)))
-    }
-}
-
-/// One column of a table.
-pub(super) struct Column {
+/// The reader of one column of a table.
+pub struct Column {
     pub(super) name: String,
     /// The start of the column's JSON member: `,"name":`.
     key: String,
@@ -173,8 +161,28 @@ pub(super) struct Column {
 }
 
 impl Column {
+    /// Returns the readers of a table's columns, given each one's name and first cells. `decimal` is the user's choice.
+    ///
+    /// # Errors
+    /// The decimal mark is unknown, and one of the cells depends on it.
+    pub fn of_table(
+        names: Vec<String>,
+        samples: &[Vec<&str>],
+        decimal: Option<DecimalMark>,
+        delimiter: u8,
+    ) -> Result<Vec<Self>, String> {
+        let mut columns: Vec<Self> =
+            names.into_iter().zip(samples).map(|(name, cells)| Self::new(name, cells)).collect();
+        let marks: HashSet<DecimalMark> = columns.iter().filter_map(|column| column.mark).collect();
+        let usual = marks.iter().next().copied().filter(|_| marks.len() == 1);
+        for (column, cells) in columns.iter_mut().zip(samples) {
+            column.resolve_decimal_mark(decimal, usual, delimiter, cells)?;
+        }
+        Ok(columns)
+    }
+
     /// Chooses the column's type from a sample of its cells.
-    pub(super) fn new(name: String, cells: &[&str]) -> Self {
+    fn new(name: String, cells: &[&str]) -> Self {
         let is_value = |cell: &&str| !NULLS.contains(cell) && !is_placeholder(cell) && !is_non_finite(cell);
         let values: Vec<&str> = cells.iter().copied().filter(is_value).collect();
         let is_most = |test: &dyn Fn(&str) -> bool| values.iter().filter(|cell| test(cell)).count() * 2 > values.len();
@@ -228,16 +236,16 @@ impl Column {
         Self { name, key, kind, mark, doubt, nulled, strays, shortened }
     }
 
-    /// Returns the decimal mark that the column's own cells prove.
-    pub(super) fn mark(&self) -> Option<DecimalMark> {
-        self.mark
+    /// Returns whether all cells are read as text.
+    pub fn is_text(&self) -> bool {
+        self.kind == Type::Text
     }
 
     /// Takes the decimal mark from the option, the column's own cells, or the `usual` one of the other columns.
     ///
     /// # Errors
     /// The mark is unknown, and one of `cells` depends on it.
-    pub(super) fn resolve_decimal_mark(
+    fn resolve_decimal_mark(
         &mut self,
         given: Option<DecimalMark>,
         usual: Option<DecimalMark>,
@@ -283,43 +291,52 @@ impl Column {
     /// # Errors
     /// The cell is a number whose decimal mark is ambiguous.
     pub(super) fn write(&mut self, cell: &str, object: &mut String) -> Result<(), String> {
+        let Some(value) = self.read(cell)? else { return Ok(()) };
+        object.push_str(&self.key);
+        match value {
+            Cell::Json(json) => object.push_str(&json),
+            // The mapper stores it as null and counts it.
+            Cell::NonFinite => object.push_str("NaN"),
+            Cell::Text => object.push_str(&serde_json::Value::from(cell).to_string()),
+        }
+        Ok(())
+    }
+
+    /// Returns the value of a [`trimmed`] cell, or `None` if it is null.
+    ///
+    /// # Errors
+    /// The cell is a number whose decimal mark is ambiguous.
+    pub fn read(&mut self, cell: &str) -> Result<Option<Cell>, String> {
         if NULLS.contains(&cell) {
-            return Ok(());
+            return Ok(None);
         }
         let is_typed = matches!(self.kind, Type::Number | Type::Boolean | Type::Letter);
         if is_typed && is_placeholder(cell) {
             self.nulled.add(cell);
-            return Ok(());
+            return Ok(None);
         }
         if is_shortened(cell) {
             self.shortened.add(cell);
         }
         let value = match self.kind {
             Type::Text => None,
-            // The mapper stores it as null and counts it.
-            _ if is_non_finite(cell) => Some("NaN".to_owned()),
+            _ if is_non_finite(cell) => return Ok(Some(Cell::NonFinite)),
             _ if is_code(cell) => None,
             Type::Number => self.number(cell)?,
             Type::Boolean => boolean(cell).map(str::to_owned),
             Type::Letter => letter_boolean(cell).map(str::to_owned),
             Type::Unknown => self.number(cell)?.or_else(|| boolean(cell).map(str::to_owned)),
         };
-        object.push_str(&self.key);
-        match value {
-            Some(value) => object.push_str(&value),
-            None if cell.starts_with(['{', '[']) && Value::parse(cell).is_some() => object.push_str(cell),
-            None => {
-                if is_typed {
-                    self.strays.add(cell);
-                }
-                object.push_str(&serde_json::Value::from(cell).to_string());
-            }
+        let is_nested = || cell.starts_with(['{', '[']) && Value::parse(cell).is_some();
+        let json = value.or_else(|| is_nested().then(|| cell.to_owned()));
+        if json.is_none() && is_typed {
+            self.strays.add(cell);
         }
-        Ok(())
+        Ok(Some(json.map_or(Cell::Text, Cell::Json)))
     }
 
     /// Returns warnings about the cells written so far.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
         let oddities = [
             (&self.nulled, "without a value, stored as null"),
             (&self.strays, "of another type than the rest, stored as text"),

@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     FormatOptions,
-    cells::{Column, DecimalMark, trimmed},
+    cells::{Column, trimmed},
     csv::{Splitter, is_total},
     quotes::Requoted,
     snowplow,
@@ -123,13 +123,7 @@ impl Table {
             .collect();
 
         let (names, warnings) = column_names(&header);
-        let mut columns: Vec<Column> =
-            names.into_iter().zip(&samples).map(|(name, cells)| Column::new(name, cells)).collect();
-        let marks: HashSet<DecimalMark> = columns.iter().filter_map(Column::mark).collect();
-        let usual = marks.iter().next().copied().filter(|_| marks.len() == 1);
-        for (column, cells) in columns.iter_mut().zip(&samples) {
-            column.resolve_decimal_mark(options.decimal, usual, delimiter, cells)?;
-        }
+        let columns = Column::of_table(names, &samples, options.decimal, delimiter)?;
         Ok(Self { delimiter, header_line, header, columns, warnings })
     }
 }

@@ -64,6 +64,9 @@ impl Access {
                 return refused("this role is the key's scope, which cannot change; revoke the key instead");
             }
         }
+        if subject.kind() == Kind::User && request.change == Some(Change::Revoke(Grant::operator())) {
+            self.catalog.refuse_last_operator(&subject.name).await?;
+        }
         let rejection = match self.dispatcher.propose_meta(Body::ChangeAccess(request)).await?.result {
             Some(meta_outcome::Result::Access(record)) => {
                 // The change is committed, so a lagging local replica is no reason to report a failure.

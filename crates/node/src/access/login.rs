@@ -12,13 +12,10 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use galoo_auth::{ApiKeyHash, PasswordDigest, Verifier};
 use galoo_cluster::meta::MetaState;
-use galoo_proto::{
-    access::{is_player_token, subject::Kind},
-    limits::USERS_MAX,
-};
+use galoo_proto::{access::is_player_token, limits::USERS_MAX};
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{AuditEntry, Client, Origin, Principal, player_tokens, verifier_hash};
+use super::{AuditEntry, Client, Origin, Principal, player_tokens};
 use crate::{Access, ApiKeyGrant, NodeError, blocking};
 
 /// Maximum passwords that are hashed at once, which leaves CPU time for requests during a flood of logins.
@@ -108,7 +105,7 @@ impl Access {
     ) -> Result<Client, NodeError> {
         let ip = origin.ip;
         let principal = match credentials {
-            Credentials::None => self.local.config().security.without_credentials(origin)?,
+            Credentials::None => self.local.without_credentials(protocol, origin)?,
             Credentials::Key(text) if is_player_token(text) => return Err(player_tokens::refusal()),
             Credentials::Password(name, password) if ApiKeyHash::of(password).is_none() => {
                 Box::pin(self.check_password(protocol, ip, name, password)).await?
@@ -196,18 +193,9 @@ impl Access {
         name: &str,
         may_lag: bool,
     ) -> Result<PasswordLogin, NodeError> {
-        let is_insecure = self.local.config().security.certificates().is_none();
-        // Release 0.1.0 checks a password without a quorum, and leaves the session open when the user is dropped.
-        let is_legacy = is_insecure && self.local.meta_watch().borrow().access(Kind::User, name).is_none();
-        let user = match is_legacy {
-            true => self.local.meta_watch().borrow().user(name).cloned(),
-            // An unknown user takes the same path as a known one, so that the delay does not reveal it.
-            false => self.check_on_fresh_meta(|meta| meta.user(name).cloned(), |_| may_lag, Option::is_some).await?,
-        };
-        let existing = user.and_then(|user| {
-            let identity = Principal::User { name: name.into(), verifier_hash: verifier_hash(&user.verifier) };
-            Some((user.verifier.parse().ok()?, if is_legacy { Principal::Trusted } else { identity }))
-        });
+        // An unknown user takes the same path as a known one, so that the delay does not reveal it.
+        let user = self.check_on_fresh_meta(|meta| meta.user(name).cloned(), |_| may_lag, Option::is_some).await?;
+        let existing = user.and_then(|user| Some((user.verifier.parse().ok()?, Principal::of_user(&user))));
         let (verifier, principal) = match existing {
             Some((verifier, principal)) => (verifier, Some(principal)),
             None => (Verifier::mock_for_unknown_user(name, &self.local.identity().cluster_id), None),
@@ -248,14 +236,31 @@ impl Access {
 }
 
 impl super::Security {
-    /// Returns the principal of a client that presents no key or password. This needs no running node.
-    pub fn without_credentials(&self, origin: Origin) -> Result<Principal, NodeError> {
+    /// Returns the principal of a client that presents no key or password, if the cluster has no users.
+    pub(crate) fn without_credentials(&self, origin: Origin) -> Result<Principal, NodeError> {
         match origin.certificate {
             Some(role) => Ok(Principal::Certificate(role)),
             None if self.is_enforced() => {
                 Err(NodeError::Unauthenticated("an API key or a user and password is required"))
             }
             None => Ok(Principal::Trusted),
+        }
+    }
+}
+
+// A node that has not started knows no users, and has no data to serve.
+impl crate::NodeHandle {
+    /// See [`crate::LocalNode::checks_passwords`].
+    pub fn checks_passwords(&self) -> bool {
+        let has_certificates = self.config().security.certificates().is_some();
+        self.starting_node().map_or(has_certificates, |node| node.local().checks_passwords())
+    }
+
+    /// See [`crate::LocalNode::without_credentials`].
+    pub fn without_credentials(&self, protocol: &'static str, origin: Origin) -> Result<Principal, NodeError> {
+        match self.starting_node() {
+            Ok(node) => node.local().without_credentials(protocol, origin),
+            Err(_) => self.config().security.without_credentials(origin),
         }
     }
 }

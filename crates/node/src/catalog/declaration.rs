@@ -144,7 +144,7 @@ impl Catalog {
             commands.extend(missing(&meta, game, view)?);
         }
         // The window has no revision, so comparing it may need a read barrier.
-        commands.extend(self.missing_event_id_window(game, view.state().event_ids).await?);
+        commands.extend(self.missing_event_id_window(game, view.state()).await?);
         Ok(commands)
     }
 }

@@ -13,7 +13,7 @@ use galoo_proto::{
 };
 use galoo_storage::view::View;
 
-use super::declaration::Declaration;
+use super::{declaration::Declaration, invariants::conserved_with_ttl};
 use crate::{Catalog, NodeError};
 
 fn drop_command(family: &FamilyDefinition) -> Body {
@@ -56,26 +56,34 @@ impl Catalog {
         if family.changes_retention_ms > 0 && game == SYSTEM_GAME {
             return Err(NodeError::InvalidRequest(format!("the families of game {game:?} cannot be tracked")));
         }
+        let (meta, id) = self.read_latest_meta(game).await?;
+        let had_ttl = meta.family(id, &family.name).is_some_and(|old| old.ttl_ms > 0);
+        let mut rules = meta.game(game).into_iter().flat_map(|game| &game.invariants).flat_map(|all| &all.invariants);
+        if let Some(rule) =
+            rules.find(|rule| rule.conserved && rule.family == family.name && family.ttl_ms > 0 && !had_ttl)
+        {
+            return Err(conserved_with_ttl(rule));
+        }
         let name = family.name.clone();
         let define = DefineFamily { game: game.to_owned(), family: Some(family) };
         let commands = |family: &FamilyDefinition| vec![Body::DefineFamily(family.clone())];
         self.commit_and_propagate(game, &name, meta_command::Body::DefineFamily(define), commands).await
     }
 
-    /// Tracks a family's changes for `retention_ms`, or stops if that is 0. The rest of its declaration stays.
+    /// Changes a family's [tracking](FamilyDefinition::tracked). The rest of its declaration stays.
     pub async fn track_family(
         self: &Arc<Self>,
         game: &str,
         name: &str,
-        retention_ms: u64,
+        retention_ms: Option<u64>,
     ) -> Result<FamilyDefinition, NodeError> {
         let declared = self.families(game).await?.into_iter().find(|family| family.name == name);
         let family = match declared {
             Some(family) => family,
-            None if retention_ms == 0 => return Err(NodeError::UnknownFamily(name.to_owned())),
-            None => FamilyDefinition { name: name.to_owned(), versions_max: 1, ..FamilyDefinition::default() },
+            None if retention_ms == Some(0) => return Err(NodeError::UnknownFamily(name.to_owned())),
+            None => FamilyDefinition::undeclared(name),
         };
-        self.define_family(game, FamilyDefinition { changes_retention_ms: retention_ms, ..family }).await
+        self.define_family(game, family.tracked(retention_ms)).await
     }
 
     /// Removes a family's declaration. Its cells remain.

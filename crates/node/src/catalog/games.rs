@@ -5,15 +5,15 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{StreamExt, TryStreamExt};
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{
-    GameId, ShardId,
+    ClusterVersion, GameId, ShardId,
     admin::ConfigureGameRequest,
     command::{SetEventIdWindow, command},
-    limits::{GAME_SHARDS_MAX, GROUP_SHARDS_MAX, RETENTION_DELAY_MS},
+    limits::{EVENT_ID_WINDOW_MS_DEFAULT, GAME_SHARDS_MAX, GROUP_SHARDS_MAX},
     meta::{
         AlterGame, ConfigureGame, CreateGame, DropGame, GameRecord, MetaOutcome, meta_command::Body, meta_outcome,
         rejection::Reason,
     },
-    record::EventIds,
+    record::ShardState,
     topic::SYSTEM_GAME,
     validate::{self, Invalid},
 };
@@ -61,6 +61,7 @@ impl Catalog {
         }
         // The replicas depend on the nodes, and the local meta state may lack one that has just joined.
         self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
+        let grows = replicas == 0 && self.local.cluster_version() >= ClusterVersion::V5;
         let replicas = if replicas == 0 { self.default_replicas() } else { replicas };
         check_replicas(replicas)?;
         let groups = if groups == 0 { shards.min(DEFAULT_GROUPS_MAX) } else { groups };
@@ -73,7 +74,7 @@ impl Catalog {
         // Otherwise a node that has just stopped could get the only replica of a shard.
         self.wait_for_probes().await;
         let create = CreateGame { name: name.to_owned(), shards, replicas, groups };
-        let game = game(name, self.dispatcher.propose_meta(self.with_placement(create)?).await?)?;
+        let game = game(name, self.dispatcher.propose_meta(self.with_placement(create, grows)?).await?)?;
         self.wait_for_game(name).await?;
         Ok(game)
     }
@@ -88,15 +89,14 @@ impl Catalog {
         window_ms.map_or(Ok(()), validate::event_id_window)?;
         let game = game(&name, self.dispatcher.propose_meta(Body::AlterGame(alter)).await?)?;
         if let Some(window_ms) = window_ms {
-            self.propagate(&name, &[command::Body::SetEventIdWindow(SetEventIdWindow { window_ms })]).await?;
+            self.propagate(&name, &[command::Body::SetEventIdWindow(self.windows(window_ms))]).await?;
         }
         Ok(game)
     }
 
-    /// Protects a game, names the zone of its leaders, or sets a retention that starts after a delay.
+    /// Protects a game, or names the zone of its leaders.
     pub async fn configure_game(self: &Arc<Self>, request: ConfigureGameRequest) -> Result<GameRecord, NodeError> {
-        let ConfigureGameRequest { game: name, protected, leader_zone, delayed_retention_ms } = request;
-        delayed_retention_ms.map_or(Ok(()), validate::events_retention)?;
+        let ConfigureGameRequest { game: name, protected, leader_zone } = request;
         if let Some(zone) = leader_zone.as_ref().filter(|zone| !zone.is_empty()) {
             // A mistyped zone would otherwise have no effect and no error.
             let (meta, _) = self.read_latest_meta(&name).await?;
@@ -107,23 +107,33 @@ impl Catalog {
                 return Err(NodeError::InvalidRequest(format!("no node is in zone {zone:?}; the zones are {zones:?}")));
             }
         }
-        let retention_delay_ms = RETENTION_DELAY_MS;
-        let configure =
-            ConfigureGame { game: name.clone(), protected, leader_zone, delayed_retention_ms, retention_delay_ms };
+        let configure = ConfigureGame { game: name.clone(), protected, leader_zone, ..ConfigureGame::default() };
         game(&name, self.dispatcher.propose_meta(Body::ConfigureGame(configure)).await?)
     }
 
-    /// Returns the command that sets a shard's event id window, if that differs from its game's.
+    /// Returns the windows of keys and ids in the shards of a game whose record has `window_ms`.
+    fn windows(&self, window_ms: u64) -> SetEventIdWindow {
+        let id_window_ms = match window_ms {
+            _ if self.local.cluster_version() < ClusterVersion::V5 => 0,
+            0 => EVENT_ID_WINDOW_MS_DEFAULT,
+            _ => window_ms,
+        };
+        SetEventIdWindow { window_ms, id_window_ms }
+    }
+
+    /// Returns the command that sets a shard's windows of keys and ids, if they differ from its game's.
     pub(super) async fn missing_event_id_window(
         &self,
         game: GameId,
-        ids: Option<EventIds>,
+        shard: &ShardState,
     ) -> Result<Option<command::Body>, NodeError> {
-        let current_window_ms = ids.unwrap_or_default().window_ms;
+        let current = SetEventIdWindow {
+            window_ms: shard.event_ids.unwrap_or_default().window_ms,
+            id_window_ms: shard.id_slices.unwrap_or_default().window_ms,
+        };
         let differs = || {
-            let meta = self.local.meta_watch().borrow();
-            let window_ms = meta.games().find(|record| record.id == game.0)?.event_id_window_ms;
-            (current_window_ms != window_ms).then_some(command::Body::SetEventIdWindow(SetEventIdWindow { window_ms }))
+            let wanted = self.windows(self.local.meta().game_with_id(game)?.event_id_window_ms);
+            (current != wanted).then_some(command::Body::SetEventIdWindow(wanted))
         };
         if differs().is_none() {
             return Ok(None);

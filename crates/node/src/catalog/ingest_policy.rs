@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use galoo_cluster::{META_GROUP, router::Router};
 use galoo_proto::{
-    ShardId,
+    ClusterVersion, ShardId,
     command::{AppendEvents, PropertyKinds, command, outcome},
     limits::EVENT_ID_WINDOW_MS_MAX,
+    meta::IngestSettings,
     meta::{AlterGame, IngestPolicy, SetIngestPolicy, meta_command::Body, meta_outcome, rejection::Reason},
     topic::SYSTEM_GAME,
     value::ValueKind,
@@ -30,6 +31,17 @@ fn new_floats(before: &IngestPolicy, after: &IngestPolicy) -> Vec<String> {
     floats.map(|property| property.name.clone()).filter(is_agreed).collect()
 }
 
+/// Makes the quarantine the default for the event types and the bounds on times that `policy` adds or changes.
+fn mark_new_declarations(current: &IngestPolicy, policy: &mut IngestPolicy) {
+    for declared in policy.event_types.iter_mut().filter(|declared| !current.event_types.contains(declared)) {
+        declared.quarantines_by_default = true;
+    }
+    let bounds = |settings: IngestSettings| (settings.time_min_ms, settings.past_ms_max, settings.future_ms_max);
+    if let Some(settings) = &mut policy.settings {
+        settings.quarantines_by_default |= bounds(*settings) != bounds(current.settings.unwrap_or_default());
+    }
+}
+
 impl Catalog {
     /// Returns a game's current ingest policy, which is empty if it has none.
     pub async fn ingest_policy(&self, game: &str) -> Result<IngestPolicy, NodeError> {
@@ -51,6 +63,9 @@ impl Catalog {
             let current = current.unwrap_or_else(|| IngestPolicy { id: rand::random(), ..IngestPolicy::default() });
             let mut policy = current.clone();
             change(&mut policy)?;
+            if self.local.cluster_version() >= ClusterVersion::V5 {
+                mark_new_declarations(&current, &mut policy);
+            }
             if policy == current {
                 return Ok(());
             }

@@ -1,5 +1,5 @@
 //! Declaring invariants. A change is committed in the meta group, and then the game's whole list is propagated to every
-//! shard. The shards enforce the rules on later writes; stored values are not checked.
+//! shard. The shards enforce the rules on later writes. Stored values are checked once, before the change.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use galoo_proto::{
     command::command::Body,
     meta::{DropInvariant, SetInvariant, meta_command, meta_outcome, rejection::Reason},
     validate,
-    value::{Invariant, Invariants},
+    value::{FamilyDefinition, Invariant, Invariants, Value},
 };
-use galoo_storage::view::View;
+use galoo_storage::view::{RowCells, RowFilter, View};
 
 use super::declaration::Declaration;
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, blocking};
 
 impl Declaration for Invariants {
     fn limited(_: &meta_command::Body) -> &'static str {
@@ -40,10 +40,55 @@ impl Declaration for Invariants {
     }
 }
 
+/// Returns the error for a family that would have both a TTL and conserved cells.
+pub(super) fn conserved_with_ttl(Invariant { name, family, .. }: &Invariant) -> NodeError {
+    NodeError::InvalidState(format!(
+        "family {family:?} cannot have both a TTL and the conserved cells of invariant {name:?}, because an expiry \
+         would change their sum"
+    ))
+}
+
+/// Describes a stored value that `rule` would not admit.
+fn first_violation(views: &[View], rule: &Invariant) -> galoo_storage::Result<Option<String>> {
+    let filter = RowFilter { families: Some([rule.family.clone()].into_iter().collect()), ..RowFilter::default() };
+    for view in views {
+        for page in view.state_rows(None, None, 1)?.filtered(filter.clone()) {
+            for RowCells { player, cells } in page? {
+                for cell in cells.iter().filter(|cell| rule.qualifier.is_empty() || cell.qualifier == rule.qualifier) {
+                    let problem = match (cell.value.as_ref().and_then(Value::as_integer), rule.floor, rule.ceiling) {
+                        (None, ..) => "is not an integer".to_owned(),
+                        (Some(int), Some(floor), _) if int < floor => format!("is {int}, below the floor {floor}"),
+                        (Some(int), _, Some(ceiling)) if int > ceiling => {
+                            format!("is {int}, above the ceiling {ceiling}")
+                        }
+                        _ => continue,
+                    };
+                    return Ok(Some(format!("{}:{} of player {player:?} {problem}", cell.family, cell.qualifier)));
+                }
+            }
+        }
+    }
+    Ok(None)
+}
+
 impl Catalog {
     /// Declares an invariant, or replaces the one with its name. Returns once every shard of the game enforces it.
     pub async fn set_invariant(self: &Arc<Self>, game: &str, invariant: Invariant) -> Result<(), NodeError> {
         validate::invariant(&invariant)?;
+        // A deployment script repeats its declarations, which must not scan the game each time.
+        if !self.list_invariants(game).await?.contains(&invariant) {
+            let has_ttl = |family: &FamilyDefinition| family.name == invariant.family && family.ttl_ms > 0;
+            if invariant.conserved && self.families(game).await?.iter().any(has_ttl) {
+                return Err(conserved_with_ttl(&invariant));
+            }
+            let (views, rule) = (self.reads.game_views(game).await?, invariant.clone());
+            if let Some(violation) = blocking(move || first_violation(&views, &rule)).await?? {
+                let name = &invariant.name;
+                return Err(NodeError::InvalidState(format!(
+                    "invariant {name:?} does not hold: {violation}; correct the stored values first"
+                )));
+            }
+        }
         let name = invariant.name.clone();
         let set = SetInvariant { game: game.to_owned(), invariant: Some(invariant) };
         self.change_invariants(game, &name, meta_command::Body::SetInvariant(set)).await

@@ -24,13 +24,22 @@ impl Catalog {
         self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await.map(drop)
     }
 
+    /// Records the present time in the changed tables, so that `AS OF` can tell whether they had the same rows.
+    pub(super) fn date_tables(&self, changes: &mut [LookupChange]) {
+        if self.local.cluster_version() >= galoo_proto::ClusterVersion::V5 {
+            let now_ms = self.clock.cluster_time_ms();
+            changes.iter_mut().filter_map(|change| change.table.as_mut()).for_each(|table| table.changed_ms = now_ms);
+        }
+    }
+
     /// Creates, replaces and drops lookup tables atomically. Returns `false`, and changes nothing, if a table does not
     /// have its expected revision.
     pub async fn change_lookup_tables(
         self: &Arc<Self>,
         game: &str,
-        changes: Vec<LookupChange>,
+        mut changes: Vec<LookupChange>,
     ) -> Result<bool, NodeError> {
+        self.date_tables(&mut changes);
         let names: Vec<String> = changes.iter().map(|change| change.name.clone()).collect();
         let command = ChangeLookupTables { game: game.to_owned(), changes };
         let bytes = command.encoded_len();

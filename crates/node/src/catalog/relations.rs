@@ -13,7 +13,8 @@ use crate::{Catalog, NodeError};
 impl Catalog {
     /// Applies all changes or none. Returns `false`, and changes nothing, if a table, a view or the namespace is not
     /// the expected one.
-    pub async fn change_relations(self: &Arc<Self>, command: ChangeRelations) -> Result<bool, NodeError> {
+    pub async fn change_relations(self: &Arc<Self>, mut command: ChangeRelations) -> Result<bool, NodeError> {
+        self.date_tables(&mut command.tables);
         let bytes = command.encoded_len();
         if bytes > LOOKUP_COMMIT_BYTES_MAX {
             return Err(NodeError::InvalidState(format!(

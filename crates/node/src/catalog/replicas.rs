@@ -12,7 +12,6 @@ use galoo_proto::{
     topic::SYSTEM_GAME,
     validate::Invalid,
 };
-use tracing::warn;
 
 use super::games::game;
 use crate::{Catalog, NodeError, node::RETRY_DELAY};
@@ -48,8 +47,9 @@ impl Catalog {
         }
     }
 
-    /// Returns the command that creates a game on live nodes and across zones.
-    pub(super) fn with_placement(&self, create: CreateGame) -> Result<Body, NodeError> {
+    /// Returns the command that creates a game on live nodes and across zones. If it `grows`, it gets the default
+    /// number of replicas once the cluster has enough nodes.
+    pub(super) fn with_placement(&self, create: CreateGame, grows: bool) -> Result<Body, NodeError> {
         let meta = self.local.meta();
         let unreachable = self.clock.unreachable_nodes();
         let candidates = Candidates::new(&meta, &unreachable);
@@ -67,7 +67,8 @@ impl Catalog {
         // The choice repeats after one group for each live node.
         let groups = (0..live.min(create.groups as usize)).map(|group| candidates.of_new_group(group, replicas));
         let groups = groups.map(|nodes| GroupNodes { nodes }).collect();
-        Ok(Body::CreatePlacedGame(CreatePlacedGame { game: Some(create), groups }))
+        let wanted_replicas = if grows { 3 } else { 0 };
+        Ok(Body::CreatePlacedGame(CreatePlacedGame { game: Some(create), groups, wanted_replicas }))
     }
 
     /// Changes a game's number of replicas. Its shards follow in the background.
@@ -83,11 +84,11 @@ impl Catalog {
         let unreachable = self.clock.unreachable_nodes();
         let candidates = Candidates::new(&meta, &unreachable);
         let (nodes, live) = (candidates.active().len(), candidates.live().len());
-        let warning = (live < replicas as usize).then(|| {
-            let reachable = if live < nodes { format!(", of which {live} are reachable") } else { String::new() };
-            format!("replicas is {replicas}; the cluster has {nodes} nodes{reachable}")
-        });
-        let warning = self.accept_unmet_replicas(warning)?;
+        let shortage = format!("replicas is {replicas}; the cluster has {nodes} nodes");
+        if nodes < replicas as usize {
+            return Err(NodeError::InvalidState(shortage));
+        }
+        let warning = (live < replicas as usize).then(|| format!("{shortage}, of which {live} are reachable"));
 
         let set = SetGameReplicas { game: name.to_owned(), replicas, is_default: false };
         let record = game(name, self.dispatcher.propose_meta(Body::SetGameReplicas(set)).await?)?;
@@ -97,24 +98,15 @@ impl Catalog {
     }
 
     /// Compares the replication factor that a client requests for a topic with the system game's, which applies.
-    /// Returns a warning if the topic will have fewer replicas.
-    pub fn check_topic_replicas(&self, topic: &str, factor: u32) -> Result<Option<String>, NodeError> {
+    /// Fails if the topic would have fewer replicas.
+    pub fn check_topic_replicas(&self, topic: &str, factor: u32) -> Result<(), NodeError> {
         let actual = self.local.meta().game(SYSTEM_GAME).map_or_else(|| self.default_replicas(), |game| game.replicas);
-        self.accept_unmet_replicas((actual < factor).then(|| {
-            format!(
-                "topic {topic:?} requests {factor} replicas, but topics have {actual}; add nodes, or run `galoo game \
-                 alter {SYSTEM_GAME} --replicas N`"
-            )
-        }))
-    }
-
-    /// Logs a warning about a number of replicas that cannot be met, or turns it into an error if so configured.
-    fn accept_unmet_replicas(&self, warning: Option<String>) -> Result<Option<String>, NodeError> {
-        let Some(warning) = warning else { return Ok(None) };
-        if self.local.config().strict_replicas {
-            return Err(NodeError::InvalidState(warning));
+        if actual >= factor {
+            return Ok(());
         }
-        warn!("{warning}");
-        Ok(Some(warning))
+        Err(NodeError::InvalidState(format!(
+            "topic {topic:?} requests {factor} replicas, but topics have {actual}; add nodes, or run `galoo game alter \
+             {SYSTEM_GAME} --replicas N`"
+        )))
     }
 }

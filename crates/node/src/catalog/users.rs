@@ -9,14 +9,14 @@ use galoo_auth::Verifier;
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
     ShardId,
+    access::{ChangeAccessRequest, Grant, Subject, change_access_request::Change, subject::Kind},
     meta::{DropUser, MetaOutcome, SetUser, UserRecord, meta_command, meta_outcome, rejection::Reason},
 };
 
 use crate::{Catalog, NodeError};
 
 impl Catalog {
-    /// Creates a user or changes a password. A new user has no role if this node has certificates, and otherwise the
-    /// operator role.
+    /// Creates a user or changes a password. A new user has no role, unless `is_operator` gives it that one.
     ///
     /// `exists` requires the user to exist (`Some(true)`) or not to exist (`Some(false)`). `None` accepts both.
     pub async fn set_user(
@@ -24,16 +24,53 @@ impl Catalog {
         name: &str,
         verifier: &Verifier,
         exists: Option<bool>,
+        is_operator: bool,
     ) -> Result<(), NodeError> {
+        // The first user closes the cluster to clients without credentials, so it must be able to administer it.
+        if !is_operator && exists != Some(true) && !self.has_certificates() && self.users().await?.is_empty() {
+            return Err(NodeError::InvalidState(format!(
+                "the first user must be an operator, because every client then needs credentials; before {name:?}, \
+                 create one with `galoo user set NAME --operator` or CREATE USER name SUPERUSER PASSWORD '...'"
+            )));
+        }
+
+        // A user without a record of roles is an operator, so a new one gets its role in the same command.
         let user = Some(UserRecord { name: name.to_owned(), verifier: verifier.to_string() });
-        let without_roles = self.local.config().security.certificates().is_some();
-        let set = SetUser { user, exists, without_roles };
+        let set = SetUser { user, exists, without_roles: !is_operator };
         let outcome = self.dispatcher.propose_meta(meta_command::Body::SetUser(set)).await?;
-        self.user_changed(name, outcome).await
+        self.user_changed(name, outcome).await?;
+        if is_operator {
+            let subject = Some(Subject::new(Kind::User, name));
+            let grant = ChangeAccessRequest { subject, change: Some(Change::Grant(Grant::operator())) };
+            let outcome = self.dispatcher.propose_meta(meta_command::Body::ChangeAccess(grant)).await?;
+            if !matches!(outcome.result, Some(meta_outcome::Result::Access(_))) {
+                return Err(NodeError::InvalidState(format!(
+                    "user {name:?} has its password, but cannot get a further role"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn has_certificates(&self) -> bool {
+        self.local.config().security.certificates().is_some()
+    }
+
+    /// Fails if the user is the only one who can administer a cluster that has no operator certificate.
+    pub(crate) async fn refuse_last_operator(&self, name: &str) -> Result<(), NodeError> {
+        let users = self.users().await?;
+        let meta = self.local.meta();
+        let is_operator =
+            |user: &&String| meta.effective_access(&Subject::new(Kind::User, user)).grants.contains(&Grant::operator());
+        if self.has_certificates() || !users.iter().filter(is_operator).eq([name]) {
+            return Ok(());
+        }
+        Err(NodeError::InvalidState(format!("user {name:?} is the last operator; make another user an operator first")))
     }
 
     /// Drops a user.
     pub async fn drop_user(self: &Arc<Self>, name: &str) -> Result<(), NodeError> {
+        self.refuse_last_operator(name).await?;
         let drop = DropUser { name: name.to_owned() };
         let outcome = self.dispatcher.propose_meta(meta_command::Body::DropUser(drop)).await?;
         self.user_changed(name, outcome).await

@@ -181,6 +181,8 @@ impl GameJobs {
     /// [`NodeError::ObjectExists`] if the name belongs to a job that has got past its selection, and
     /// [`NodeError::InvalidRequest`] if the game has too many jobs.
     pub async fn create(&self, job: &Job) -> Result<(), NodeError> {
+        let has_fingerprints = self.writes.local.cluster_version() >= galoo_proto::ClusterVersion::V5;
+        let job = Job { fingerprint: if has_fingerprints { job.fingerprint } else { 0 }, ..job.clone() };
         self.step_in(HOME, job.id, 0, &|_| Step::Create(job.clone())).await?;
         self.step_everywhere(job.id, 0, Step::Advance(Phase::Open.into())).await
     }

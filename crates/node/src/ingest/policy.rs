@@ -66,6 +66,12 @@ pub fn action_name(action: ViolationAction) -> &'static str {
     }
 }
 
+/// Returns the action of a declaration. It is unset if the game's applies.
+pub fn declared_action(own: ViolationAction, quarantines_by_default: bool, game: &IngestSettings) -> ViolationAction {
+    let is_default = own == ViolationAction::Unset && game.on_violation() == ViolationAction::Unset;
+    if is_default && quarantines_by_default { ViolationAction::Quarantine } else { own }
+}
+
 /// The violations of one event.
 #[derive(Debug)]
 pub(crate) struct Finding {
@@ -113,13 +119,18 @@ pub(crate) struct Policy {
 
 impl Policy {
     pub(crate) fn compile(game: &str, declared: &IngestPolicy) -> Self {
-        let schemas = declared.event_types.iter();
+        let mut settings = declared.settings.unwrap_or_default();
+        settings.set_on_bad_time(declared_action(settings.on_bad_time(), settings.quarantines_by_default, &settings));
+        let schemas = declared.event_types.iter().map(|schema| {
+            let action = declared_action(schema.action(), schema.quarantines_by_default, &settings);
+            (schema.name.clone(), (Schema::new(schema), action))
+        });
         let mut policy = Self {
             revision: declared.revision,
             key: format!("{:016x}/{game}", declared.id),
             game: game.to_owned(),
-            settings: declared.settings.unwrap_or_default(),
-            schemas: schemas.map(|schema| (schema.name.clone(), (Schema::new(schema), schema.action()))).collect(),
+            settings,
+            schemas: schemas.collect(),
             new_types: ByName::default(),
             property_rules: ByName::default(),
             blocked: ByName::default(),

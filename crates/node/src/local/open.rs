@@ -108,6 +108,7 @@ impl LocalNode {
         driver.open(GroupId(META_GROUP), Some(record), Machine::Meta(Box::new(machine))).await?;
 
         let local = Self {
+            keyless_clients: Default::default(),
             recorded_version: AtomicU32::new(identity.version().number()),
             compaction_backlog: CompactionBacklog::new(config.backlog_bytes),
             memory_budget: node_handle.memory_budget().clone(),

@@ -336,7 +336,7 @@ async fn expire(node: &Arc<Components>, view: &View, now: Hlc, work: &mut Compac
     if view.state().erased_slice > 0 {
         is_complete = false;
         if let Some(ids) = view.state().event_ids.filter(|_| is_expiry_due(view.state(), now)) {
-            let unchanged = SetEventIdWindow { window_ms: ids.window_ms };
+            let unchanged = SetEventIdWindow { window_ms: ids.window_ms, id_window_ms: 0 };
             has_succeeded(node.catalog.propagate_to_shard(shard, Body::SetEventIdWindow(unchanged)).await)?;
         }
     }

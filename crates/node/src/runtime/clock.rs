@@ -192,6 +192,7 @@ impl Clock {
             trusted_ms: record.map_or(0, |record| record.trusted_ms),
             expiry_limit_ms: record.map_or(0, |record| record.expiry_limit_ms),
             health,
+            keyless_clients: self.local.keyless_clients(),
         }
     }
 

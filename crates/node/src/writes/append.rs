@@ -22,11 +22,12 @@ use galoo_proto::{
     value::{Event, Mutation, mutation::Change, value::Kind},
 };
 use galoo_storage::properties::{self, Profile};
-use prost::encoding::message::encoded_len_repeated;
+use prost::{Message, encoding::message::encoded_len_repeated};
 use serde::de::IgnoredAny;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    idempotency,
+    expiries, idempotency,
     reroute::{is_out_of_order, is_rerouted, parts_of},
 };
 use crate::{
@@ -211,9 +212,12 @@ pub(crate) fn check_json(mutations: &[Mutation]) -> Result<(), Invalid> {
 
 /// Fails if a client has set a field that only the node may set. The node knows whether every replica applies it.
 pub(super) fn refuse_server_fields(mutations: &[Mutation]) -> Result<(), NodeError> {
-    if mutations.iter().any(|mutation| mutation.is_maintenance || !mutation.restored_entries.is_empty()) {
-        let message = "only the server sets mutations.is_maintenance and mutations.restored_entries; set \
-                       is_maintenance on the transaction, or roll the player back";
+    let has_server_field = |mutation: &Mutation| {
+        mutation.is_maintenance || mutation.uses_own_expiry || !mutation.restored_entries.is_empty()
+    };
+    if mutations.iter().any(has_server_field) {
+        let message = "only the server sets mutations.is_maintenance, mutations.restored_entries and \
+                       mutations.uses_own_expiry; set is_maintenance on the transaction, or roll the player back";
         return Err(NodeError::InvalidRequest(message.to_owned()));
     }
     Ok(())
@@ -567,7 +571,11 @@ impl Writes {
         if !mutate.events.is_empty() {
             self.renew_blocked_aliases(&game).await;
         }
+        // The hash precedes every change by this node, which a retry through another node may not repeat.
+        mutate.content_hash = request.producer.is_some().then(|| xxh3_64(&mutate.encode_to_vec()));
         self.screen_mutation(&game, &mut mutate, request.producer.is_some())?;
+        expiries::check_conserved(&game.record, &mutate.mutations, |_| false)?;
+        expiries::mark_own(&mut mutate.mutations, self.local.cluster_version());
         let properties = all_kinds(check_events(&mutate.events)?.iter().flatten())?;
         let events = mutate.events.len() as u64;
         let body = Body::Mutate(MutatePlayer { batch: request.producer, properties, ..mutate });

@@ -268,7 +268,7 @@ impl Writes {
                 "answers",
                 None,
                 "stored responses are kept, so that retries get the same result",
-                "once the producers acknowledge those mutations, and for idempotency keys after two event id windows",
+                "once the producers acknowledge those mutations, and for idempotency keys after two of their windows",
             ),
             erasure_status(
                 "log",

@@ -6,7 +6,7 @@ use prost::Message;
 use ring::digest::{SHA256, digest};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-/// `scope` is the first player of a transaction, or empty for an append.
+/// `scope` names the players of a transaction, and is empty for an append.
 fn hashed(scope: &str, key: &str, content_hash: u64) -> Idempotency {
     let mut hash = Xxh3Default::new();
     hash.update(&(scope.len() as u64).to_le_bytes());
@@ -37,9 +37,29 @@ pub(super) fn of_append(key: &str, events: &[Event]) -> Idempotency {
     hashed("", key, hash.digest())
 }
 
+/// Hashes the key of a transaction on one player. Before cluster version 5, every transaction had this form.
 pub(super) fn of_transaction(request: &TransactRequest) -> Option<Idempotency> {
     let first = request.writes.first().filter(|_| !request.idempotency_key.is_empty())?;
     Some(hashed(&first.player_id, &request.idempotency_key, xxh3_64(&request.encode_to_vec())))
+}
+
+/// Hashes the key of a transaction on several players, whatever their order. Returns `None` for other transactions.
+///
+/// The writes of one player keep their order, because it changes the result.
+pub(super) fn of_player_set(request: &TransactRequest) -> Option<Idempotency> {
+    let first = request.writes.first().filter(|_| !request.idempotency_key.is_empty())?;
+    if request.writes.iter().all(|write| write.player_id == first.player_id) {
+        return None;
+    }
+
+    let mut sorted = request.clone();
+    sorted.writes.sort_by(|left, right| left.player_id.cmp(&right.player_id));
+    sorted.sources.sort_unstable();
+    sorted.sinks.sort_unstable();
+    let players = sorted.writes.chunk_by(|left, right| left.player_id == right.player_id);
+    let scope: String =
+        players.map(|writes| format!("\0{}:{}", writes[0].player_id.len(), writes[0].player_id)).collect();
+    Some(hashed(&scope, &request.idempotency_key, xxh3_64(&sorted.encode_to_vec())))
 }
 
 /// Identifies a request by its sender, which the request's key names, and its number. No player is part of the hash, so

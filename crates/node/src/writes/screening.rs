@@ -11,22 +11,17 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use galoo_cluster::{router::Game, transaction::Plan};
+use galoo_cluster::router::Game;
 use galoo_proto::{
     GameId, Token,
     access::is_reserved,
-    command::{
-        Idempotency, MutatePlayer, RecordRejection, Rejection, Verdict, WithheldEvent, command::Body, outcome,
-        rejection::Reason,
-    },
-    data::{AppendRequest, EventNotice, Transacted, event_notice::Status},
+    command::{MutatePlayer, Verdict, WithheldEvent, rejection::Reason},
+    data::{AppendRequest, EventNotice, event_notice::Status},
     meta::{GameRecord, ViolationAction},
     validate::Invalid,
     value::{Event, PlayerWrite},
 };
-use prost::Message;
 use tracing::warn;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     append::{AppendOptions, PartResult, check_event, is_import},
@@ -48,12 +43,6 @@ const EARLIER_VIOLATION: &str = "the event violated the game's ingest policy whe
 /// The compiled policies, by game id.
 #[derive(Default)]
 pub(crate) struct Policies(RwLock<HashMap<u64, Arc<Policy>>>);
-
-/// A transaction that its game's policy rejects.
-pub(crate) struct Refusal {
-    first_player: String,
-    message: String,
-}
 
 /// Explains a part's result to its client. Returns the part's dead letters, and adds its new violations to `counted`.
 ///
@@ -247,7 +236,6 @@ impl Writes {
             return Ok(());
         }
         let Some(policy) = self.policy_of(&game.record) else { return Ok(()) };
-        mutate.content_hash = has_producer.then(|| xxh3_64(&mutate.encode_to_vec()));
         mutate.events.retain(|event| is_reserved(event) || !policy.blocks(event));
         let received_ms = Some(self.clock.cluster_time_ms().cast_signed());
         match self.screen_atomic(&policy, mutate.events.iter_mut().collect(), received_ms)? {
@@ -262,49 +250,19 @@ impl Writes {
         Ok(())
     }
 
-    /// Applies the game's policy to the events of a transaction. Pass a refusal to [`Self::refuse_transaction`].
+    /// Applies the game's policy to the events of a transaction. Returns the message of a refusal.
     pub(super) fn screen_transaction(
         self: &Arc<Self>,
         game: &Game,
         writes: &mut [PlayerWrite],
-    ) -> Result<Option<Refusal>, Invalid> {
+    ) -> Result<Option<String>, Invalid> {
         let Some(policy) = self.policy_of(&game.record) else { return Ok(None) };
         for write in writes.iter_mut() {
             write.events.retain(|event| is_reserved(event) || !policy.blocks(event));
         }
         let events = writes.iter_mut().flat_map(|write| write.events.iter_mut()).collect();
         let checked = self.screen_atomic(&policy, events, Some(self.clock.cluster_time_ms().cast_signed()))?;
-        Ok(checked.err().map(|message| Refusal { first_player: writes[0].player_id.clone(), message }))
-    }
-
-    /// Fails a transaction, unless its idempotency key already has a result.
-    pub(super) async fn refuse_transaction(
-        self: &Arc<Self>,
-        game: &Game,
-        plan: &Plan,
-        key: Option<Idempotency>,
-        refusal: Refusal,
-    ) -> Result<Result<(Transacted, u64), Rejection>, NodeError> {
-        let Refusal { first_player, message } = refusal;
-        if key.is_none() {
-            return Err(Invalid::Rejected(message).into());
-        }
-        let token = Token::of(&first_player);
-        let rejection =
-            Some(Rejection { reason: Reason::EventRejected.into(), detail: message, ..Rejection::default() });
-        let record =
-            RecordRejection { range: None, player_id: first_player, idempotency: key, rejection, producer: None };
-        let (shard, outcome) = self.propose_for(&game.record.name, token, Body::RecordRejection(record)).await?;
-        match outcome.result {
-            Some(outcome::Result::Committed(committed)) => Ok(Ok((plan.transacted(&committed), committed.first_seq))),
-            Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::EventRejected => {
-                Err(Invalid::Rejected(rejection.detail).into())
-            }
-            Some(outcome::Result::Rejected(rejection)) if rejection.reason() != Reason::Reroute => {
-                Ok(Err(plan.rejection(rejection)))
-            }
-            _ => Err(NodeError::OutcomeUnknown { shard }),
-        }
+        Ok(checked.err())
     }
 
     /// Applies the game's rules and schemas to the replacements of an `UPDATE`, and returns the warnings. Their players
@@ -327,6 +285,7 @@ impl Writes {
         let received_ms = Some(self.clock.cluster_time_ms().cast_signed());
         for event in events.iter().filter(|event| !is_reserved(event) && !policy.blocks(event)) {
             let changed = policy.rewrite(event, &Vec::new())?;
+            let changed = policy.with_declared_kinds(changed.as_ref().unwrap_or(event)).or(changed);
             let finding = policy.check(changed.as_ref().unwrap_or(event), received_ms);
             if let Some(finding) = finding.filter(|finding| finding.action == ViolationAction::Reject) {
                 self.count_violations(&policy, &[&finding]);

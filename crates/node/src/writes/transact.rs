@@ -2,10 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_cluster::transaction::{ABANDONED_MS, Coordinator, Plan, Step, Verdict};
+use galoo_cluster::{
+    router::Game,
+    transaction::{ABANDONED_MS, Coordinator, Plan, Step, Verdict},
+};
 use galoo_proto::{
     ClusterVersion, GameId, Hlc, ShardId,
-    command::{Mutated, Rejection},
+    command::{Mutated, Rejection, command::Body, outcome, rejection::Reason},
     data::{MutateRequest, TransactRequest, Transacted},
     validate::{self, Invalid},
     value::{Event, Mutation, PlayerWrite, mutation::Change},
@@ -14,7 +17,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     append::{all_kinds, check_events, check_json, refuse_server_fields},
-    idempotency,
+    expiries, idempotency,
 };
 use crate::{
     NodeError, Writes,
@@ -132,14 +135,21 @@ impl Writes {
             Some(sequence) => Some(idempotency::in_sequence(&request, sequence)),
             None => idempotency::of_transaction(&request),
         };
+        let version = self.local.cluster_version();
+        let has_set_keys = sequence.is_none() && version >= ClusterVersion::V5;
+        let set_key = has_set_keys.then(|| idempotency::of_player_set(&request)).flatten();
         for write in &mut request.writes {
             check_json(&write.mutations)?;
             if !is_rollback {
                 refuse_server_fields(&write.mutations)?;
             }
             if is_maintenance {
-                let version = self.local.cluster_version();
                 write.mutations.iter_mut().for_each(|mutation| mark_as_maintenance(mutation, version));
+            } else if !is_rollback {
+                // Rollbacks and imports name expiry times that a family's TTL may have given, which must still slide.
+                expiries::mark_own(&mut write.mutations, version);
+                let is_sink = |rule: &galoo_proto::value::Invariant| request.sink || request.sinks.contains(&rule.name);
+                expiries::check_conserved(&game.record, &write.mutations, is_sink)?;
             }
             idempotency::stamp_events(&mut write.events, default_time_ms);
         }
@@ -154,17 +164,67 @@ impl Writes {
         let kinds = events.into_iter().map(check_events).collect::<Result<Vec<_>, _>>()?;
         let properties = all_kinds(kinds.iter().flatten().flatten())?;
         drop(kinds);
-        let plan = Plan::new(request, properties, key).with_last_erasure(erased);
-        if let Some(refusal) = refusal {
-            return Box::pin(self.refuse_transaction(&game, &plan, key, refusal)).await;
+        let mut plan = Plan::new(request, properties, key).with_last_erasure(erased);
+        if let Some(set_key) = set_key {
+            plan = plan.with_key_of_set(set_key);
         }
-        self.run_plan(game, plan, event_count, deadline).await
+        match refusal {
+            Some(message) if key.is_none() => Err(Invalid::Rejected(message).into()),
+            Some(detail) => {
+                let refusal = Rejection { reason: Reason::EventRejected.into(), detail, ..Rejection::default() };
+                match Box::pin(self.reject_once(&game, &plan, refusal)).await? {
+                    Err(first) if first.reason() == Reason::EventRejected => {
+                        Err(Invalid::Rejected(first.detail).into())
+                    }
+                    first => Ok(first),
+                }
+            }
+            None => self.run_plan(game, plan, event_count, deadline).await,
+        }
+    }
+
+    /// Makes `rejection` the result of a plan's key, unless the key has one. Returns the key's result.
+    async fn reject_once(self: &Arc<Self>, game: &Game, plan: &Plan, rejection: Rejection) -> Completed {
+        if let Some(former) = self.former_result(game, plan).await {
+            return former;
+        }
+        self.result_of_key(game, plan, Some(rejection)).await.expect("the shard stores the rejection")
+    }
+
+    /// Returns the result that a release before cluster version 5 has stored for a plan's key, if any.
+    ///
+    /// Only the shard of the request's first player has it, which a rejected attempt may not have reached.
+    async fn former_result(self: &Arc<Self>, game: &Game, plan: &Plan) -> Option<Completed> {
+        self.result_of_key(game, &plan.with_former_key()?, None).await
+    }
+
+    /// Proposes [`Plan::record`], and returns the key's result.
+    async fn result_of_key(
+        self: &Arc<Self>,
+        game: &Game,
+        plan: &Plan,
+        rejection: Option<Rejection>,
+    ) -> Option<Completed> {
+        let is_read = rejection.is_none();
+        let body = Body::RecordRejection(plan.record(rejection));
+        let (shard, outcome) = match self.propose_for(&game.record.name, plan.key_token(), body).await {
+            Ok(proposed) => proposed,
+            Err(error) => return Some(Err(error)),
+        };
+        Some(match outcome.result {
+            Some(outcome::Result::Done(_)) if is_read => return None,
+            Some(outcome::Result::Committed(first)) => Ok(Ok((plan.transacted(&first), first.first_seq))),
+            Some(outcome::Result::Rejected(first)) if first.reason() != Reason::Reroute => {
+                Ok(Err(plan.rejection(first)))
+            }
+            _ => Err(NodeError::OutcomeUnknown { shard }),
+        })
     }
 
     /// Runs a validated transaction that stores `event_count` new events.
     pub(crate) async fn run_plan(
         self: &Arc<Self>,
-        game: Arc<galoo_cluster::router::Game>,
+        game: Arc<Game>,
         plan: Plan,
         event_count: u64,
         deadline: Instant,
@@ -222,11 +282,7 @@ impl Writes {
     }
 
     /// Waits for `future`, or fails once the game has been dropped, because its shards would never respond.
-    async fn wait_unless_game_dropped<T>(
-        &self,
-        game: &galoo_cluster::router::Game,
-        future: impl Future<Output = T>,
-    ) -> Result<T, NodeError> {
+    async fn wait_unless_game_dropped<T>(&self, game: &Game, future: impl Future<Output = T>) -> Result<T, NodeError> {
         let mut future = std::pin::pin!(future);
         loop {
             if let Ok(output) = tokio::time::timeout(DROP_CHECK_INTERVAL, &mut future).await {
@@ -240,7 +296,7 @@ impl Writes {
 
     async fn run_coordinator(
         self: &Arc<Self>,
-        game: &Arc<galoo_cluster::router::Game>,
+        game: &Arc<Game>,
         mut coordinator: Coordinator,
         home: ShardId,
         deadline: Instant,
@@ -260,12 +316,20 @@ impl Writes {
             );
 
             // The client gets the verdict as soon as it is known, even if the coordinator has further steps.
-            let verdict = if let Step::Done(verdict) = &step { Some(verdict) } else { coordinator.early_verdict() };
-            if let Some((verdict, reply)) = verdict.and_then(|verdict| Some((verdict, reply.take()?))) {
+            // A rejection waits for those steps, because `former_result` would meet the attempt's own locks.
+            let verdict = match &step {
+                Step::Done(verdict) => Some(verdict),
+                _ => coordinator.early_verdict().filter(|verdict| !matches!(verdict, Verdict::Rejected(_))),
+            };
+            if let Some(verdict) = verdict
+                && let Some(reply) = reply.take()
+            {
                 let plan = coordinator.plan();
                 let _ = reply.send(match verdict {
                     Verdict::Committed(committed) => Ok(Ok((plan.transacted(committed), committed.first_seq))),
-                    Verdict::Rejected(rejection) => Ok(Err(plan.rejection(rejection.clone()))),
+                    Verdict::Rejected(rejection) => Box::pin(self.former_result(&game, plan))
+                        .await
+                        .unwrap_or_else(|| Ok(Err(plan.rejection(rejection.clone())))),
                     Verdict::Failed => Err(failure.take().unwrap_or_else(|| still_locked(home))),
                     Verdict::Unknown => Err(NodeError::OutcomeUnknown { shard: home }),
                 });

@@ -17,7 +17,7 @@ use crate::{
 const DAY_MS: u64 = 86_400_000;
 
 fn track(node: &TestNode, retention_ms: u64) {
-    node.run(node.catalog().track_family(GAME, FAMILY, retention_ms)).expect("the family is declared");
+    node.run(node.catalog().track_family(GAME, FAMILY, Some(retention_ms))).expect("the family is declared");
 }
 
 fn request(players: &[&str]) -> WatchRequest {

@@ -128,14 +128,15 @@ fn a_definition_that_misses_a_shard_has_an_unknown_outcome_and_arrives_later() {
         catalog.set_invariant(GAME, invariant),
     ));
     let kinds = [index.map(drop), family.map(drop), invariant].map(|result| result.unwrap_err().kind());
-    assert_eq!(kinds, [ErrorKind::OutcomeUnknown; 3]);
+    // An invariant is not stored before it has been checked against every shard's values.
+    assert_eq!(kinds, [ErrorKind::OutcomeUnknown, ErrorKind::OutcomeUnknown, ErrorKind::Unavailable]);
 
     cluster.reopen(holder);
     wait_until("the shard has all definitions", || {
         let view = cluster[holder].run(cluster[holder].reads().view(shard)).ok()?;
         let has_all = view.declared().unwrap().indexed == ["match_id"]
             && view.families().unwrap().contains_key("bag")
-            && view.invariants().unwrap().invariants.len() == 1;
+            && view.invariants().unwrap().invariants.is_empty();
         has_all.then_some(())
     });
 }

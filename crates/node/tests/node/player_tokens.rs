@@ -102,14 +102,14 @@ fn a_token_ends_by_expiry_revocation_erasure_or_the_drop_of_its_game() {
     assert_ended(node, &brief, "expired");
 
     let ann = issue(node, request("ann"));
-    let bob = issue(node, IssuePlayerTokenRequest { anonymous_id: "device".into(), ..request("bob") });
+    let bob = issue(node, IssuePlayerTokenRequest { anonymous_id: device(0), ..request("bob") });
     assert_ended(node, &ann[..ann.len() - 4], "malformed");
     revoke(node, "ann");
     assert_ended(node, &ann, "has been revoked");
     let ann = issue(node, request("ann"));
     assert!(log_in(node, &ann).is_ok() && log_in(node, &bob).is_ok());
 
-    assert!(forget("device"));
+    assert!(forget(&device(0)));
     assert_ended(node, &bob, "has been revoked");
     let connected = log_in(node, &ann).unwrap();
     revoke(node, "");
@@ -152,20 +152,26 @@ fn the_tokens_of_a_player_share_their_keys_and_their_rate_limit_with_no_other_cl
     assert_eq!((admit(&connect("bob"), "bob"), admit(&Principal::Trusted, "ann")), (Ok(()), Ok(())));
 }
 
+/// Returns an anonymous id of the form that game clients generate.
+fn device(number: u8) -> String {
+    format!("device-{number:032x}")
+}
+
 #[test]
 fn a_token_omits_an_anonymous_id_that_belongs_to_another_player() {
     let cluster = Cluster::with_game(1, 2);
     let node = &cluster[0];
+    let [new, phone, tablet, cat] = [0, 1, 2, 3].map(device);
     let pair = |from: &str, to: &str| AliasPair { from_id: from.into(), to_id: to.into() };
-    let aliases = vec![pair("phone", "ann"), pair("tablet", "bob")];
+    let aliases = vec![pair(&phone, "ann"), pair(&tablet, "bob")];
     node.run(node.writes().alias(AliasRequest { game: GAME.into(), aliases, ..AliasRequest::default() })).unwrap();
-    node.mutate("cat", put_score(1));
+    node.mutate(&cat, put_score(1));
 
     let guilds = EntityKind { name: "guilds".into(), prefix: "guild:".into() };
     node.run(node.catalog().declare_entity_kind(GAME, guilds)).unwrap();
 
-    for id in ["new", "phone", "tablet", "bob", "cat", "guild:7", "anonymous-0"] {
-        let is_granted = matches!(id, "new" | "phone");
+    for id in [new.as_str(), &phone, &tablet, &cat, "bob", "dan", "device-1", "guild:7", "anonymous-0"] {
+        let is_granted = id == new || id == phone;
         let request = IssuePlayerTokenRequest { anonymous_id: id.into(), ..request("ann") };
         let issued = issue_as(node, Principal::Trusted, request).unwrap();
         assert_eq!(issued.anonymous_id == id, is_granted, "{id}");

@@ -132,8 +132,8 @@ impl Backend {
         match &*self {
             Self::Directory(root) => {
                 let write = move |root: &DiskPath| {
-                    let root = durable::create_root(root)?;
-                    let file = StagedFile::create(root.clone(), root.join(name))?;
+                    let root = durable::create_root(root, crate::Readers::Owner)?;
+                    let file = StagedFile::create(root.clone(), root.join(name), crate::Readers::Owner)?;
                     file.write_at(&bytes.into(), 0)?;
                     file.commit()
                 };

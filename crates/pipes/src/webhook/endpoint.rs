@@ -18,8 +18,9 @@ use url::Url;
 use super::{
     HIDDEN, allow,
     custom_body::{CustomBody, Sender},
-    headers, listed_url,
+    headers,
     signature::SigningKey,
+    without_path,
 };
 use crate::backoff;
 
@@ -111,7 +112,7 @@ impl Endpoint {
             secrets: secrets(&url, webhook),
             client,
             url,
-            listed_url: listed_url(webhook),
+            listed_url: without_path(&webhook.url),
             key: SigningKey::parse(&webhook.secret)?,
             headers: headers::parse(&webhook.headers)?,
             custom_body: CustomBody::parse(webhook, sender)?,

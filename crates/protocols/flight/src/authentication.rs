@@ -63,7 +63,7 @@ async fn authenticate(
     header: Option<HeaderValue>,
 ) -> Result<(Client, Option<u64>), NodeError> {
     let security = &node.config().security;
-    let is_insecure = security.certificates().is_none();
+    let is_insecure = !node.local().checks_passwords();
     let credentials = match Credentials::of_header(header.as_ref().map(HeaderValue::as_bytes)) {
         Ok(Credentials::Key(token)) if token.starts_with(tokens::PREFIX) => {
             let (principal, login_s) = tokens.check(&token, tokens.now_s())?;

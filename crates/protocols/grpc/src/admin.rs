@@ -384,11 +384,11 @@ impl AdminService {
     }
 
     pub(super) async fn set_user(&self, request: Request<SetUserRequest>) -> Result<Response<SetUserResponse>, Status> {
-        let SetUserRequest { name, verifier } = request.into_inner();
+        let SetUserRequest { name, verifier, is_operator } = request.into_inner();
         check_user_name(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let verifier: Verifier =
             verifier.parse().map_err(|error| Status::invalid_argument(format!("invalid verifier: {error}")))?;
-        self.0.node()?.catalog().set_user(&name, &verifier, None).await?;
+        self.0.node()?.catalog().set_user(&name, &verifier, None, is_operator).await?;
         Ok(Response::new(SetUserResponse {}))
     }
 
@@ -496,9 +496,9 @@ impl AdminService {
 
     pub(super) async fn upgrade_cluster(
         &self,
-        _: Request<UpgradeClusterRequest>,
+        request: Request<UpgradeClusterRequest>,
     ) -> Result<Response<UpgradeClusterResponse>, Status> {
-        Ok(Response::new(self.0.node()?.placement().upgrade_cluster().await?))
+        Ok(Response::new(self.0.node()?.placement().upgrade_cluster(request.get_ref().require_credentials).await?))
     }
 
     pub(super) async fn confirm_clock(

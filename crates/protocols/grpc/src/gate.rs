@@ -17,6 +17,7 @@ use galoo_node::{
     NodeError, NodeHandle,
     access::{AuditEntry, Client, Credentials, Origin, Permission, Principal},
     service::{CallOutcome, record_call},
+    transport,
 };
 use galoo_proto::FILE_DESCRIPTORS;
 use prost::Message;
@@ -28,6 +29,7 @@ use tonic::{
         Bytes,
         http::{HeaderMap, Request, Response, header::AUTHORIZATION},
     },
+    metadata::MetadataMap,
     service::AxumBody,
 };
 
@@ -37,6 +39,8 @@ use crate::{data::accepts_player_token, large_requests, router::Router};
 pub(super) const PROTOCOL: &str = "grpc";
 /// The metadata entry that marks a call from another node.
 const FROM_NODE: &str = "galoo-from";
+const SET_USER: &str = "/galoo.admin.v1.Admin/SetUser";
+const GET_RESTORE: &str = "/galoo.restore.v1.Restore/GetRestore";
 
 /// The callers that a service admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,34 +99,55 @@ pub(super) fn is_node(client: &Client) -> bool {
     client.principal == Principal::Certificate(CertificateRole::Node)
 }
 
+/// Returns whether a call without a certificate names another node of this cluster as its sender.
+fn is_from_node(node_handle: &NodeHandle, headers: &HeaderMap, path: &str) -> bool {
+    let is_of_cluster = || {
+        let caller = transport::caller(&MetadataMap::from_headers(headers.clone()));
+        caller.is_ok_and(|caller| node_handle.identity().is_some_and(|own| own.cluster_id == caller.cluster_id))
+    };
+    // The services for nodes check their callers by themselves.
+    headers.contains_key(FROM_NODE)
+        && (audience(path) == Audience::Nodes || !node_handle.checks_passwords() || is_of_cluster())
+}
+
 async fn authenticate(
     node_handle: &NodeHandle,
     origin: Origin,
     headers: &HeaderMap,
-    accepts_token: bool,
+    path: &str,
 ) -> Result<Client, Status> {
     let security = &node_handle.config().security;
     let mut credentials = Credentials::of_header(headers.get(AUTHORIZATION).map(|value| value.as_bytes()));
     let token = credentials.as_ref().ok().and_then(Credentials::player_token);
-    if let Some(token) = token.filter(|_| accepts_token) {
+    if let Some(token) = token.filter(|_| accepts_player_token(path)) {
         let node = node_handle.node()?;
         return Ok(Box::pin(node.access().authenticate_player(PROTOCOL, origin, token)).await?);
     }
 
-    // Release 0.1.0 ignores this header, which a proxy may set. It has no API keys or player tokens.
-    let is_key = matches!(&credentials, Ok(Credentials::Key(key)) if ApiKeyHash::of(key).is_some());
-    if security.certificates().is_none() && !is_key && token.is_none() {
+    let client = |principal| Client { principal, protocol: PROTOCOL, ip: origin.ip };
+    let key = if let Ok(Credentials::Key(key)) = &credentials { ApiKeyHash::of(key) } else { None };
+    if let Some(key) = key.as_ref().filter(|_| path == SET_USER)
+        && node_handle.config().data_dir.join(key.reset_file_name()).exists()
+    {
+        return Ok(client(Principal::Trusted));
+    }
+
+    // A proxy may set this header for a node that needs no credentials.
+    if key.is_none() && token.is_none() && !node_handle.checks_passwords() {
         credentials = Ok(Credentials::None);
     }
+    let is_unverified = origin.certificate.is_none() && !security.is_enforced();
     Ok(match credentials? {
-        // A certificate also works while the node is starting or has no quorum.
-        Credentials::None => {
-            let principal = match security.without_credentials(origin)? {
-                Principal::Trusted if headers.contains_key(FROM_NODE) => Principal::Certificate(CertificateRole::Node),
-                principal => principal,
-            };
-            Client { principal, protocol: PROTOCOL, ip: origin.ip }
+        Credentials::None if is_unverified && is_from_node(node_handle, headers, path) => {
+            client(Principal::Certificate(CertificateRole::Node))
         }
+        // Without certificates, a joining node has no credentials. Neither has the client of a restore that has just
+        // brought back the cluster's users.
+        Credentials::None if is_unverified && (audience(path) == Audience::Nodes || path == GET_RESTORE) => {
+            client(Principal::Trusted)
+        }
+        // A certificate also works while the node is starting or has no quorum.
+        Credentials::None => client(node_handle.without_credentials(PROTOCOL, origin)?),
         // Boxed, so that the future of every call does not have room for a login.
         credentials => Box::pin(node_handle.node()?.access().authenticate(PROTOCOL, origin, &credentials)).await?,
     })
@@ -161,15 +186,16 @@ async fn admit(
     origin: Origin,
     request: &mut Request<Body>,
 ) -> Result<Client, Status> {
-    let accepts_token = accepts_player_token(request.uri().path());
     // The HTTP server has already authenticated a gRPC-Web call.
-    let (authenticated, headers) = (request.extensions_mut().remove::<Client>(), request.headers_mut());
-    let client = match authenticated {
+    let client = match request.extensions_mut().remove::<Client>() {
         Some(client) => client,
-        None => authenticate(node_handle, origin, headers, accepts_token).await?,
+        None => {
+            let uri = request.uri().clone();
+            authenticate(node_handle, origin, request.headers_mut(), uri.path()).await?
+        }
     };
     if !is_node(&client) {
-        headers.remove(FROM_NODE);
+        request.headers_mut().remove(FROM_NODE);
     }
     match audience {
         Audience::Nodes if !is_node(&client) && node_handle.config().security.is_enforced() => {

@@ -244,8 +244,7 @@ guard! {
     configure_game(ConfigureGameRequest) -> AlterGameResponse: |r| {
         let protected = r.protected.map(|protected| format!("protected {protected}"));
         let zone = r.leader_zone.as_ref().map(|zone| format!("leader_zone {zone:.64}"));
-        let retention = r.delayed_retention_ms.map(|retention_ms| format!("delayed_retention_ms {retention_ms}"));
-        operator(&r.game).audited([protected, zone, retention].into_iter().flatten().collect::<Vec<_>>().join(", "))
+        operator(&r.game).audited([protected, zone].into_iter().flatten().collect::<Vec<_>>().join(", "))
     };
     set_game_replicas(SetGameReplicasRequest) -> SetGameReplicasResponse:
         |r| operator(&r.game).audited(r.replicas.to_string());
@@ -253,7 +252,8 @@ guard! {
         |r| operator(&r.game).audited(format!("{} ms", r.history_retention_ms));
     drop_game(DropGameRequest) -> DropGameResponse: |r| operator(&r.name).audited("");
 
-    set_user(SetUserRequest) -> SetUserResponse: |r| operator("").audited(format!("user {}", r.name));
+    set_user(SetUserRequest) -> SetUserResponse:
+        |r| operator("").audited(format!("user {}{}", r.name, if r.is_operator { " as operator" } else { "" }));
     list_users(ListUsersRequest) -> ListUsersResponse: |_| operator("");
     drop_user(DropUserRequest) -> DropUserResponse: |r| operator("").audited(format!("user {}", r.name));
     create_api_key(CreateApiKeyRequest) -> CreateApiKeyResponse:

@@ -1,7 +1,7 @@
 //! Decides whether a request may run, and reads the headers that accompany a body.
 //!
 //! A request with credentials has exactly their rights. A request without any is trusted on the main listener of a node
-//! that is not in secure mode, unless a web page may have sent it. A page can make a browser send a GET or a
+//! that requires none, unless a web page may have sent it. A page can make a browser send a GET or a
 //! `text/plain` POST to any address without a preflight, and the browser adds cached Basic credentials. With DNS
 //! rebinding, a page can also make its own host name resolve to a loopback address, so that its requests are not
 //! cross-origin at all.
@@ -20,7 +20,7 @@ use galoo_node::{
 use galoo_proto::{limits::IDEMPOTENCY_KEY_BYTES_MAX, topic::SYSTEM_GAME};
 
 use crate::{
-    Context, PROTOCOL,
+    Context, PROTOCOL, Shared,
     body::{self, Body},
     connections,
     error::ApiError,
@@ -59,7 +59,7 @@ impl FromRequestParts<Context> for Caller {
 pub(crate) enum Authorization<'a> {
     Absent,
     Key(&'a str),
-    /// A user's name and password. Without certificates, only the SQL route checks them.
+    /// A user's name and password. A node without certificates or users ignores them.
     Basic,
 }
 
@@ -75,12 +75,14 @@ impl<'a> Authorization<'a> {
     }
 }
 
+/// Returns the `Host` header of a request to a loopback listener, if a DNS server controls that name.
+pub(crate) fn foreign_host<'a>(context: &Shared, headers: &'a HeaderMap) -> Option<&'a HeaderValue> {
+    headers.get(header::HOST).filter(|host| context.is_loopback && !is_localhost_or_address(host))
+}
+
 /// Checks that a request without an API key does not come from an untrusted web page.
 pub(crate) fn check_keyless(context: &Context, headers: &HeaderMap) -> Result<(), ApiError> {
-    if context.is_loopback
-        && let Some(host) = headers.get(header::HOST)
-        && !is_localhost_or_address(host)
-    {
+    if let Some(host) = foreign_host(context, headers) {
         return Err(ApiError::denied(format!(
             "the Host header is {host:?}; to prevent DNS rebinding, a request to a loopback listener without an API \
              key must use localhost or an IP address"
@@ -129,16 +131,15 @@ fn check_origin(allowed: Option<&HeaderValue>, headers: &HeaderMap) -> Result<()
 
 /// Returns the client that sent a request.
 ///
-/// A node without certificates ignores Basic credentials, and rejects an unknown key with 403 instead of 401.
+/// A node without certificates rejects an unknown key with 403 instead of 401.
 pub(crate) async fn authenticate(context: &Context, headers: &HeaderMap, origin: Origin) -> Result<Client, ApiError> {
-    let security = context.security();
-    let has_certificates = security.certificates().is_some();
+    let node_handle = context.service.node_handle();
     let credentials = match Authorization::of(headers)? {
         Authorization::Key(key) => Credentials::Key(key.to_owned()),
         _ if context.key_required => {
             return Err(ApiError::unauthenticated("this listener requires the header Authorization: Bearer KEY"));
         }
-        Authorization::Basic if has_certificates => {
+        Authorization::Basic if node_handle.checks_passwords() => {
             // A browser keeps credentials per origin, so a rebound host name has none.
             if !is_same_origin(headers) {
                 check_origin(context.allow_origin.as_ref(), headers)?;
@@ -146,13 +147,14 @@ pub(crate) async fn authenticate(context: &Context, headers: &HeaderMap, origin:
             Credentials::of_header(headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?
         }
         Authorization::Basic | Authorization::Absent => {
-            let principal = security.without_credentials(origin)?;
+            let principal = node_handle.without_credentials(PROTOCOL, origin)?;
             check_keyless(context, headers)?;
             return Ok(Client { principal, protocol: PROTOCOL, ip: origin.ip });
         }
     };
+    let is_forbidden = matches!(credentials, Credentials::Key(_)) && context.security().certificates().is_none();
     context.service.node()?.access().authenticate(PROTOCOL, origin, &credentials).await.map_err(|error| match error {
-        NodeError::Unauthenticated(reason) if !has_certificates => ApiError::denied(reason),
+        NodeError::Unauthenticated(reason) if is_forbidden => ApiError::denied(reason),
         error => error.into(),
     })
 }

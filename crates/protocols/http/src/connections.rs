@@ -188,7 +188,7 @@ fn with_challenges(context: &Context, mut response: Response) -> Response {
     if response.status() == StatusCode::UNAUTHORIZED {
         let headers = response.headers_mut();
         headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-        if context.security().certificates().is_some() && !context.key_required {
+        if context.service.node_handle().checks_passwords() && !context.key_required {
             headers.append(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Basic realm="galoo", charset="UTF-8""#));
         }
     }

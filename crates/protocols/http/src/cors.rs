@@ -21,8 +21,8 @@ pub(crate) async fn apply<F: Future<Output = Response>>(
     run: impl FnOnce(Request) -> F,
 ) -> Response {
     let (path, is_preflight) = (request.uri().path(), *request.method() == Method::OPTIONS);
-    // In secure mode, a page sends a key for a live rollup, which needs a preflight.
-    let takes_key = is_live_rollup(path) && context.security().certificates().is_some();
+    // Where it needs credentials, a page sends a key for a live rollup, which needs a preflight.
+    let takes_key = is_live_rollup(path) && context.service.node_handle().checks_passwords();
     if is_monitoring(path) && !(is_preflight && takes_key) {
         return run(request).await;
     }

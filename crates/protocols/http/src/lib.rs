@@ -56,7 +56,7 @@ use std::{ops::Deref, sync::Arc};
 use axum::{
     Router,
     extract::State,
-    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header::AUTHORIZATION},
+    http::{HeaderValue, Method, StatusCode, Uri, header::AUTHORIZATION},
     response::Response,
     routing::get,
 };
@@ -119,13 +119,13 @@ impl Shared {
         &self.service.node_handle().config().security
     }
 
-    /// Returns whether a route that is public without certificates must authenticate a request with these headers.
-    fn checks_public_route(&self, headers: &HeaderMap) -> bool {
-        match self.security() {
-            Security::Insecure => false,
-            Security::Transitional(_) => headers.contains_key(AUTHORIZATION),
-            Security::Secure(_) => true,
-        }
+    /// Returns whether a request must be authenticated on a route that is open to pages of any origin.
+    fn checks_public_route(&self, Caller { headers, origin }: &Caller) -> bool {
+        let node_handle = self.service.node_handle();
+        (headers.contains_key(AUTHORIZATION) && node_handle.checks_passwords())
+            || access::foreign_host(self, headers).is_some()
+            || node_handle.without_credentials(PROTOCOL, *origin).is_err()
+            || self.security().is_enforced()
     }
 }
 
@@ -195,7 +195,7 @@ fn is_live_rollup(path: &str) -> bool {
 }
 
 async fn openapi(State(context): State<Context>, caller: Caller) -> Result<Response, ApiError> {
-    if context.checks_public_route(&caller.headers) {
+    if context.checks_public_route(&caller) {
         access::authenticate(&context, &caller.headers, caller.origin).await?;
     }
     Ok(json::response(include_str!("../openapi.json")))

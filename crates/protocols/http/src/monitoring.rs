@@ -134,7 +134,7 @@ async fn render(
     Extension((metrics, scrapers)): Extension<(RenderMetrics, Arc<Scrapers>)>,
     caller: Caller,
 ) -> Result<String, ApiError> {
-    if !context.checks_public_route(&caller.headers) {
+    if !context.checks_public_route(&caller) {
         return Ok(metrics());
     }
     let principal = scrapers.admit(&context, &caller).await?;

@@ -45,7 +45,7 @@ pub(crate) async fn live(
     RawQuery(query): RawQuery,
     caller: Caller,
 ) -> Response {
-    let principal = if context.checks_public_route(&caller.headers) {
+    let principal = if context.checks_public_route(&caller) {
         match admit_read(&context, &caller, &game).await {
             Ok(admitted) => admitted.principal,
             Err(error) => return error.into_response(),

@@ -36,12 +36,7 @@ pub(crate) fn routes(runner: RpcRunner) -> Router<Context> {
 
 async fn admit(context: &Context, caller: &Caller) -> Result<Client, ApiError> {
     let client = authenticate(context, &caller.headers, caller.origin).await?;
-    let logged_in = log_in(context.service.node()?, &client, &caller.headers, caller.origin).await;
-    logged_in.map(|(client, _)| client).map_err(|error| match error.status.as_u16() {
-        401 => ApiError::unauthenticated("this cluster has users, so a call needs Basic credentials or an API key"),
-        403 => ApiError::unauthenticated(error.message),
-        _ => error,
-    })
+    log_in(context.service.node()?, &client, &caller.headers).map(|_| client)
 }
 
 /// Converts a refusal to a gRPC status, because gRPC-Web clients do not read the body of an HTTP error.

@@ -11,16 +11,16 @@ use axum::{
 };
 use futures::future::BoxFuture;
 use galoo_node::{
-    Node, NodeError,
-    access::{Action, Client, Credentials, Origin, Permission, Principal},
+    Node,
+    access::{Action, Client, Credentials, Permission, Principal},
 };
 use galoo_proto::value::Value;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    Context, PROTOCOL,
-    access::{Authorization, Post},
+    Context,
+    access::Post,
     body, connections,
     error::ApiError,
     json::{self, List},
@@ -54,6 +54,8 @@ pub struct SqlRequest {
     pub parameters: Vec<Value>,
     /// The value of `galoo.max_staleness`, in milliseconds.
     pub max_staleness_ms: u64,
+    /// Whether the statement was stored when event times had the type `timestamp`.
+    pub has_plain_times: bool,
 }
 
 /// The error of a statement.
@@ -73,6 +75,7 @@ impl From<SqlFailure> for ApiError {
             "28000" => Self::unauthenticated(message),
             "28P01" | "42501" => Self::denied(message),
             "3D000" => Self::not_found(message),
+            "42P17" => Self::new(StatusCode::CONFLICT, "already_exists", message),
             "53100" | "53300" => Self::exhausted(message),
             "53400" if retry_after_ms.is_some() => Self::exhausted(message),
             "57P01" | "57P03" => Self::unavailable(message),
@@ -94,41 +97,29 @@ struct SqlJson<'a> {
     #[serde(default, borrow)]
     parameters: List<&'a RawValue, PARAMETERS_MAX>,
     max_staleness_ms: Option<u64>,
+    #[serde(default)]
+    plain_times: bool,
 }
 
 pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Router<Context> {
     Router::new().route("/v1/games/{game}/sql", post(run)).layer(Extension(runner))
 }
 
-/// Applies the login rules of the Postgres protocol to a request that the other routes would trust: once a user exists,
-/// SQL needs credentials. Returns the client and the user name that it gave.
-pub(crate) async fn log_in(
-    node: &Node,
-    client: &Client,
-    headers: &HeaderMap,
-    origin: Origin,
-) -> Result<(Client, Option<String>), ApiError> {
-    let failure = |sqlstate, message| ApiError::from(SqlFailure { sqlstate, message, retry_after_ms: None });
+/// Applies the login rule of the Postgres protocol: once a user exists, SQL needs credentials. The other routes need
+/// them only from cluster version 5 on. Returns the user name that a trusted client gave.
+pub(crate) fn log_in(node: &Node, client: &Client, headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     if client.principal != Principal::Trusted {
-        return Ok((client.clone(), None));
+        return Ok(None);
     }
-    let credentials = match Authorization::of(headers)? {
-        Authorization::Basic => Credentials::of_header(headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))?,
-        Authorization::Absent | Authorization::Key(_) => Credentials::None,
-    };
-    let user = if let Credentials::Password(user, _) = &credentials { Some(user.clone()) } else { None };
-    if node.meta().users().len() == 0 {
-        return Ok((client.clone(), user));
+    if node.meta().users().len() > 0 {
+        return Err(ApiError::unauthenticated(
+            "this cluster has users, so a call needs Basic credentials or an API key",
+        ));
     }
-    let Some(name) = &user else {
-        return Err(failure("28000", "SQL requires a user's Basic credentials or an API key".to_owned()));
-    };
-    match node.access().authenticate(PROTOCOL, origin, &credentials).await {
-        Err(NodeError::Unauthenticated(_)) => {
-            Err(failure("28P01", format!("password authentication failed for user \"{name}\"")))
-        }
-        client => Ok((client?, user)),
-    }
+    Ok(match Credentials::of_header(headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes))? {
+        Credentials::Password(user, _) => Some(user),
+        Credentials::None | Credentials::Key(_) => None,
+    })
 }
 
 async fn run(
@@ -142,14 +133,21 @@ async fn run(
     // The runner checks the permissions of the statement, and applies the rate limits.
     let post = Post::accept(&context, &game, Action::Describe, request).await?;
     let node = context.service.node()?;
-    let (client, user) = log_in(node, &post.client, &post.headers, peer.connection.origin()).await?;
+    let (client, user) = (post.client.clone(), log_in(node, &post.client, &post.headers)?);
+    if post.idempotency_key()?.is_some() {
+        return Err(ApiError::invalid(
+            "SQL does not accept an Idempotency-Key; to make a write safe to repeat, use a named job or the routes \
+             for events and state",
+        ));
+    }
     node.access().authorize(&client.principal, Permission::Game(&game, Action::Describe)).await?;
-    let SqlJson { query, parameters, max_staleness_ms } = json::parse(&post.body)?;
+    let SqlJson { query, parameters, max_staleness_ms, plain_times: has_plain_times } = json::parse(&post.body)?;
     let parameters = parameters.convert("parameters", value::decode)?;
     let max_staleness_ms = max_staleness_ms.unwrap_or(0);
     // SQL sees only the games that this node already knows, and the game may have just been created on another.
     node.dispatcher().game(&game).await?;
-    let result =
-        runner.run(SqlRequest { game, addr: peer.addr, client, user, query, parameters, max_staleness_ms }).await?;
+    let result = runner
+        .run(SqlRequest { game, addr: peer.addr, client, user, query, parameters, max_staleness_ms, has_plain_times })
+        .await?;
     body::respond(&context, result)
 }

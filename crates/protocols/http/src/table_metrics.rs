@@ -48,7 +48,7 @@ async fn scrape(
     // The login may replace a trusted client with a user. The runner applies the rate limits.
     let client = authorize(&context, &caller, &game, Action::Read).await?;
     let node = context.service.node()?;
-    let (client, user) = log_in(node, &client, &caller.headers, caller.origin).await?;
+    let user = log_in(node, &client, &caller.headers)?;
     node.access().authorize(&client.principal, Permission::Game(&game, Action::Read)).await?;
 
     let mut query = Query::parse(query.as_deref());
@@ -67,7 +67,16 @@ async fn scrape(
     // The additional row distinguishes a result at the limit from one beyond it.
     let query = format!(r#"SELECT * FROM public."{table}" LIMIT {}"#, SERIES_MAX + 1);
     let parameters = Vec::new();
-    let request = SqlRequest { game: game.clone(), addr: peer.addr, client, user, query, parameters, max_staleness_ms };
+    let request = SqlRequest {
+        game: game.clone(),
+        addr: peer.addr,
+        client,
+        user,
+        query,
+        parameters,
+        max_staleness_ms,
+        has_plain_times: false,
+    };
     // Dropping the runner's future cancels the query.
     let result = match tokio::time::timeout(Duration::from_millis(timeout_ms), runner.run(request)).await {
         Ok(Ok(result)) => result,

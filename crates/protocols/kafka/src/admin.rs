@@ -63,12 +63,10 @@ pub(crate) async fn create_topics(
             continue;
         }
         let name = topic.name.as_str();
-        let mut warning = None;
         let check_replicas = |settings| {
             let factor = u32::try_from(topic.replication_factor).unwrap_or(0);
             let checked = broker.node.catalog().check_topic_replicas(name, factor);
-            warning =
-                checked.map_err(|error| Failure::new(ResponseError::InvalidReplicationFactor, error.to_string()))?;
+            checked.map_err(|error| Failure::new(ResponseError::InvalidReplicationFactor, error.to_string()))?;
             Ok(settings)
         };
         let parsed = rights.check(name).and_then(|()| parse(&topic));
@@ -86,8 +84,6 @@ pub(crate) async fn create_topics(
             }
         };
         let (code, message) = code_and_message(result);
-        // Clients accept a message beside a success, and some log it.
-        let message = message.or(warning.map(Into::into));
         results.push(
             CreatableTopicResult::default().with_name(topic.name).with_error_code(code).with_error_message(message),
         );

@@ -87,7 +87,7 @@ async fn serve(broker: &Broker, socket: &TcpStream, ip: IpAddr) -> Result<(), Cl
         Ok::<_, Closed>((stream, client, consumed))
     };
     // A client that needs no login may stay idle after ApiVersions.
-    let patience = if security.is_enforced() { LOGIN_TIMEOUT } else { IDLE_TIMEOUT };
+    let patience = if node.local().requires_credentials() { LOGIN_TIMEOUT } else { IDLE_TIMEOUT };
     let opened = broker.unless_stopped(timeout(patience, Box::pin(opened))).await.ok_or(Closed::Stopping)?;
     let (stream, client, consumed) = opened.map_err(|_| Closed::Timeout)??;
 

@@ -89,7 +89,7 @@ struct Broker {
 
 impl Broker {
     fn offers_sasl(&self) -> bool {
-        self.node.config().security.certificates().is_some()
+        self.node.local().checks_passwords()
     }
 
     fn is_stopped(&self) -> bool {

@@ -104,8 +104,8 @@ impl Login<'_> {
             let [size @ .., high, low] = start;
             let key = i16::from_be_bytes([high, low]);
             if key != ApiKey::ApiVersions as i16 && key != ApiKey::SaslHandshake as i16 {
-                let principal = self.node.config().security.without_credentials(self.origin());
-                let principal = principal.map_err(|_| Closed::Login("the client must use SASL_SSL"))?;
+                let principal = self.node.local().without_credentials(PROTOCOL, self.origin());
+                let principal = principal.map_err(|_| Closed::Login("the client must log in with SASL"))?;
                 return Ok((Client { principal, protocol: PROTOCOL, ip: self.ip }, start.to_vec()));
             }
             let frame = self.read_frame(i32::from_be_bytes(size), &[high, low]).await?;

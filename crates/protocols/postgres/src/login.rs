@@ -78,7 +78,7 @@ fn trust(peer: IpAddr, open_to_others: bool) -> Result<(), SqlError> {
     }
     let message = format!("connection from {peer} rejected: only local clients may connect until a user exists");
     Err(SqlError::new(sqlstate::INVALID_AUTHORIZATION_SPECIFICATION, message)
-        .with_hint("create a user with `galoo user set NAME`"))
+        .with_hint("create a user with `galoo user set NAME --operator`"))
 }
 
 /// Flushes the outbox and reads the client's next authentication response.

@@ -38,11 +38,11 @@ pub(super) fn writer(array: &ArrayRef, info: &FieldInfo, zone: &Zone) -> Option<
         DataType::Int16 => integers::<Int16Type>(array),
         DataType::Int32 => integers::<Int32Type>(array),
         DataType::Int64 => integers::<Int64Type>(array),
-        DataType::Timestamp(unit, own) if own.is_none() || zone.is_utc() => match unit {
-            TimeUnit::Second => times::<TimestampSecondType, 1>(array),
-            TimeUnit::Millisecond => times::<TimestampMillisecondType, 1_000>(array),
-            TimeUnit::Microsecond => times::<TimestampMicrosecondType, 1_000_000>(array),
-            TimeUnit::Nanosecond => times::<TimestampNanosecondType, 1_000_000_000>(array),
+        DataType::Timestamp(unit, _) => match unit {
+            TimeUnit::Second => times::<TimestampSecondType, 1>(array, zone),
+            TimeUnit::Millisecond => times::<TimestampMillisecondType, 1_000>(array, zone),
+            TimeUnit::Microsecond => times::<TimestampMicrosecondType, 1_000_000>(array, zone),
+            TimeUnit::Nanosecond => times::<TimestampNanosecondType, 1_000_000_000>(array, zone),
         },
         _ => return None,
     })
@@ -60,9 +60,11 @@ fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(array: &ArrayRef) -> TextE
     each(array.as_primitive::<T>(), |out, integers, row| put_integer(out, integers.value(row).into()))
 }
 
-fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEncoder {
+fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef, zone: &Zone) -> TextEncoder {
     let times = array.as_primitive::<T>().clone();
-    let zone: &[u8] = if times.timezone().is_some() { b"+00" } else { b"" };
+    let shown_in = times.timezone().map(|_| zone.clone());
+    let mut zone = Vec::new();
+    let mut zone_minutes = None;
     // Cache the date and minute, because most timestamps share them with the previous row.
     let mut minute = i64::MIN;
     let mut prefix = None;
@@ -70,7 +72,12 @@ fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEnco
         let value = times.value(row);
         if minute != value.div_euclid(60 * SECOND) {
             minute = value.div_euclid(60 * SECOND);
-            prefix = minute_text(minute);
+            let offset = shown_in.as_ref().map(|shown_in| offset_minutes(shown_in, minute));
+            prefix = offset.unwrap_or(Some(0)).and_then(|offset| minute_text(minute + offset));
+            if let Some(offset) = offset.flatten().filter(|offset| zone_minutes != Some(*offset)) {
+                zone_minutes = Some(offset);
+                zone = offset_text(offset).into_bytes();
+            }
         }
         let Some(prefix) = prefix.filter(|_| times.is_valid(row)) else { return false };
         // Truncate to microseconds.
@@ -86,10 +93,30 @@ fn times<T: ArrowTimestampType, const SECOND: i64>(array: &ArrayRef) -> TextEnco
         out.extend_from_slice(&seconds);
         out.truncate(out.len() - zeros);
         if !zone.is_empty() {
-            out.extend_from_slice(zone);
+            out.extend_from_slice(&zone);
         }
         true
     })
+}
+
+/// Returns a zone's offset in a minute since 1970, unless it has seconds or the time is out of range.
+fn offset_minutes(zone: &Zone, minute: i64) -> Option<i64> {
+    const MINUTE_MICROS: i64 = 60_000_000;
+    if zone.is_utc() {
+        return Some(0);
+    }
+    let micros = minute.checked_mul(MINUTE_MICROS)?;
+    let offset = zone.to_local(micros).ok()? - micros;
+    (offset % MINUTE_MICROS == 0).then_some(offset / MINUTE_MICROS)
+}
+
+/// Returns an offset as PostgreSQL prints it: `+09` or `-03:30`.
+fn offset_text(offset_minutes: i64) -> String {
+    let sign = if offset_minutes < 0 { '-' } else { '+' };
+    match (offset_minutes.abs() / 60, offset_minutes.abs() % 60) {
+        (hours, 0) => format!("{sign}{hours:02}"),
+        (hours, minutes) => format!("{sign}{hours:02}:{minutes:02}"),
+    }
 }
 
 fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
@@ -240,8 +267,15 @@ mod tests {
         let mut expected = BytesMut::new();
         ["2000-02-29 00:00:00+00", "1970-01-01 00:00:00.12+00"].iter().for_each(|text| put_text(&mut expected, text));
         assert_eq!(out, expected);
-        let rome = Zone::for_session("Europe/Rome").unwrap();
-        assert!(writer(&zoned, &columns.describe(&[0]).unwrap()[0], &rome).is_none());
+        for (zone, text) in
+            [("Europe/Rome", "2000-02-29 01:00:00+01"), ("America/St_Johns", "2000-02-28 20:30:00-03:30")]
+        {
+            let (mut out, mut expected) = (BytesMut::new(), BytesMut::new());
+            let zone = Zone::for_session(zone).unwrap();
+            assert!(writer(&zoned, &columns.describe(&[0]).unwrap()[0], &zone).unwrap()(&mut out, 0));
+            put_text(&mut expected, text);
+            assert_eq!(out, expected);
+        }
         // Years outside 1 to 9999 have other forms.
         assert_eq!(check(Arc::new(TimestampSecondArray::from(vec![253_402_300_800, -62_135_596_801]))), 0);
     }

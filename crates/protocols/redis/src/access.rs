@@ -72,7 +72,7 @@ fn refusal(error: NodeError) -> Error {
 pub(crate) struct Access {
     executor: Arc<Executor>,
     ip: IpAddr,
-    /// Absent in secure mode until the client has logged in.
+    /// If the node requires credentials, absent until the client has logged in.
     client: Option<Client>,
     /// The time by which the client must log in, and the commands that it may still send before that.
     allowance: (Instant, usize),
@@ -80,14 +80,14 @@ pub(crate) struct Access {
 
 impl Access {
     pub fn new(executor: Arc<Executor>, ip: IpAddr) -> Self {
-        let principal = executor.database.node.config().security.without_credentials(Origin { ip, certificate: None });
+        let principal = executor.database.node.local().without_credentials(PROTOCOL, Origin { ip, certificate: None });
         let client = principal.ok().map(|principal| Client { principal, protocol: PROTOCOL, ip });
         Self { executor, ip, client, allowance: (Instant::now() + LOGIN_TIMEOUT, LOGIN_COMMANDS_MAX) }
     }
 
     /// Returns whether the node checks the credentials of `AUTH` and `HELLO`.
     pub fn checks_credentials(&self) -> bool {
-        self.executor.database.node.config().security.certificates().is_some()
+        self.executor.database.node.local().checks_passwords()
     }
 
     pub fn needs_login(&self) -> bool {

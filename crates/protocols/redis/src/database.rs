@@ -117,9 +117,9 @@ impl Database {
         Self { node, game, budget, messaging, services, committer, creating: Mutex::default(), large_evaluations }
     }
 
-    /// Checks that the game exists. Outside secure mode, where every client may do that, it creates the game.
+    /// Checks that the game exists. Where every client may do that, it creates the game.
     pub async fn ensure_game(&self) -> Result<(), NodeError> {
-        self.open_game(!self.node.config().security.is_enforced()).await.map(drop)
+        self.open_game(!self.node.local().requires_credentials()).await.map(drop)
     }
 
     /// Checks that the game exists or creates it, and returns whether it was created.
@@ -321,7 +321,8 @@ impl Database {
             services: self.services.clone(),
             // A snapshot of no rows has no time.
             now_ms: Some(rows.now_ms()).filter(|now| *now != 0).unwrap_or_else(|| self.node.clock().cluster_time_ms()),
-            invariant_families: self.invariant_families(),
+            invariant_families: self.invariant_families(|_| true),
+            conserved_families: self.invariant_families(|invariant| invariant.conserved),
             listings: listings.clone(),
         };
         let job = |read_bytes_max, reply_bytes_max| {
@@ -345,11 +346,11 @@ impl Database {
         run(false, job(READ_BYTES_MAX, REPLY_BYTES_MAX)).await
     }
 
-    /// Returns the families that the game's invariants cover.
-    fn invariant_families(&self) -> Vec<String> {
+    /// Returns the families that the selected invariants of the game cover.
+    fn invariant_families(&self, is_selected: fn(&&galoo_proto::value::Invariant) -> bool) -> Vec<String> {
         let meta = self.node.meta();
         let Some(declared) = meta.game(&self.game).and_then(|game| game.invariants.as_ref()) else { return Vec::new() };
-        declared.invariants.iter().map(|invariant| invariant.family.clone()).collect()
+        declared.invariants.iter().filter(is_selected).map(|invariant| invariant.family.clone()).collect()
     }
 
     /// Returns the delay before a new attempt if this one must yield to another node, or has claimed a lease.

@@ -21,6 +21,7 @@ pub fn fuzz_commands(bytes: &[u8]) -> usize {
         services: Arc::default(),
         now_ms: 1_000_000,
         invariant_families: Vec::new(),
+        conserved_families: Vec::new(),
         listings: Default::default(),
     };
     // The limits of the first evaluation stop an endless script soon.

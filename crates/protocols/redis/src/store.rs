@@ -90,6 +90,8 @@ pub(crate) struct Environment {
     pub now_ms: u64,
     /// The families that the game's invariants cover.
     pub invariant_families: Vec<String>,
+    /// Those of them that have conserved cells.
+    pub conserved_families: Vec<String>,
     pub listings: Listings,
 }
 
@@ -99,6 +101,7 @@ pub(crate) struct Context {
     services: Arc<Services>,
     now_ms: u64,
     invariant_families: Vec<String>,
+    conserved_families: Vec<String>,
     is_small: bool,
     database: u8,
     /// The position in `entries` of each open key, by its database followed by its name.
@@ -129,6 +132,7 @@ impl Context {
             services: environment.services,
             now_ms: environment.now_ms,
             invariant_families: environment.invariant_families,
+            conserved_families: environment.conserved_families,
             is_small: read_bytes_max <= SMALL_BYTES_MAX,
             database: 0,
             indexes: HashMap::new(),
@@ -381,7 +385,7 @@ impl Context {
         if expires_ms.is_some_and(|expires_ms| expires_ms <= self.now_ms) {
             return self.delete_at(index);
         }
-        self.header_mut(index, kind).expires_ms = expires_ms;
+        self.put_expiry(index, kind, expires_ms)?;
         if kind == Kind::String {
             // The value's TTL changes only if it is written.
             let value = self.cell(index, kind, VALUE)?;
@@ -427,7 +431,18 @@ impl Context {
                 copied.numbers = if has_pages { header.numbers } else { Vec::new() };
             }
         }
-        self.header_mut(target, kind).expires_ms = header.expires_ms;
+        self.put_expiry(target, kind, header.expires_ms)
+    }
+
+    /// Stores a key's expiry time, unless the key has conserved cells, whose deletion would change their sum.
+    fn put_expiry(&mut self, index: usize, kind: Kind, expires_ms: Option<u64>) -> Result<(), Error> {
+        let public = self.entries[index].public.as_ref().filter(|_| matches!(kind, Kind::Hash | Kind::String));
+        if let Some(public) =
+            public.filter(|public| expires_ms.is_some() && self.conserved_families.contains(&public.family))
+        {
+            return Err(Error::new(format_args!("family {} has conserved cells, which cannot expire", public.family)));
+        }
+        self.header_mut(index, kind).expires_ms = expires_ms;
         Ok(())
     }
 
@@ -639,6 +654,7 @@ impl Context {
                 services: Arc::default(),
                 now_ms: 1_000_000,
                 invariant_families: Vec::new(),
+                conserved_families: Vec::new(),
                 listings: Default::default(),
             },
             usize::MAX,

@@ -195,11 +195,12 @@ async fn expired_keys_are_deleted_without_later_writes_of_other_clients() {
 async fn a_key_that_an_invariant_keeps_does_not_stop_the_sweep() {
     with_node(async |fixture| {
         let mut client = fixture.client(0).await;
-        client.check("HSET {ann}:bank coins 5 => :1\nSADD {ann}:set a => :1").await;
+        // Only an expiry that precedes the invariant is accepted.
+        client.check("HSET {ann}:bank coins 5 => :1\nPEXPIRE {ann}:bank 3000 => :1\nSADD {ann}:set a => :1").await;
         let conserved =
             Invariant { name: "coins".into(), family: "bank".into(), conserved: true, ..Invariant::default() };
         fixture.node.catalog().set_invariant("redis", conserved).await.unwrap();
-        client.check("PEXPIRE {ann}:bank 1 => :1\nPEXPIRE {ann}:set 50 => :1").await;
+        client.check("PEXPIRE {ann}:set 3050 => :1").await;
         eventually(async || fixture.read("ann", HEADERS, "{ann}:set").await.is_none()).await;
         assert_eq!(fixture.read("ann", "bank", "coins").await, Some(Kind::Int(5)));
     })

@@ -162,6 +162,8 @@ pub const UNDEFINED_COLUMN: &str = "42703";
 pub const UNDEFINED_OBJECT: &str = "42704";
 /// An object with this name already exists.
 pub const DUPLICATE_OBJECT: &str = "42710";
+/// A job has the name of its dry run, or the reverse.
+pub const INVALID_OBJECT_DEFINITION: &str = "42P17";
 /// A table alias or `WITH` query name occurs twice.
 pub const DUPLICATE_ALIAS: &str = "42712";
 /// An aggregate or an ungrouped column is used where it is not allowed.

@@ -60,6 +60,23 @@ static ZONES_BY_UPPER_NAME: LazyLock<HashMap<String, Tz>> =
     LazyLock::new(|| TZ_VARIANTS.iter().map(|zone| (zone.name().to_ascii_uppercase(), *zone)).collect());
 
 impl Zone {
+    /// Fails for a name such as `UTC-5`, which POSIX and PostgreSQL put east of UTC, and users west of it.
+    pub fn refuse_posix_offset(text: &str) -> Result<()> {
+        let name = text.trim().to_ascii_uppercase();
+        let offset = name.strip_prefix("UTC").or(name.strip_prefix("GMT")).map(str::trim);
+        let Some((sign, digits)) =
+            offset.filter(|offset| offset.starts_with(['+', '-'])).map(|offset| offset.split_at(1))
+        else {
+            return Ok(());
+        };
+        let (hours, minutes) = digits.split_once(':').unwrap_or((digits, "00"));
+        let message = format!(
+            "the time zone '{text}' is ambiguous, because POSIX gives it the opposite sign; write \
+             '{sign}{hours:0>2}:{minutes}' or a name such as 'America/New_York'"
+        );
+        Err(Error::new(crate::sqlstate::INVALID_PARAMETER_VALUE, message))
+    }
+
     /// Coordinated Universal Time.
     pub const UTC: Self = Self(Rule::Utc);
 

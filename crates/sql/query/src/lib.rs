@@ -173,6 +173,8 @@ pub struct ReadSnapshot {
     pub as_of: Option<Hlc>,
     /// The name of the session's time zone, in which the views are planned. Empty means UTC.
     pub time_zone: String,
+    /// The value of [`QuerySettings::has_zoned_times`](struct@QuerySettings).
+    pub has_zoned_times: bool,
 }
 
 impl ReadSnapshot {

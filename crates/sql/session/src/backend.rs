@@ -66,6 +66,11 @@ impl SnapshotScope {
     }
 }
 
+/// Returns whether event times are `timestamptz`. Before cluster version 5, stored SQL could not record that.
+pub(crate) fn has_zoned_times(node: &Node) -> bool {
+    node.local().cluster_version() >= galoo_proto::ClusterVersion::V5
+}
+
 /// The options with which a statement reads a game.
 #[derive(Debug, Clone, Default)]
 pub struct SessionRequest {
@@ -77,6 +82,8 @@ pub struct SessionRequest {
     pub reads_tables: bool,
     /// The name of the session's time zone. Empty means UTC.
     pub time_zone: String,
+    /// Whether the statement was written for event times of the type `timestamp`.
+    pub has_plain_times: bool,
     /// The connection's temporary tables and uncommitted writes.
     pub tables: VisibleTables,
     /// The client whose view of the system tables the statement gets, or `None` if it needs no system tables.

@@ -156,7 +156,8 @@ impl Catalogs {
         let inner = context
             .catalog(database)
             .ok_or_else(|| SqlError::new(sqlstate::INTERNAL_ERROR, format!("context has no catalog \"{database}\"")))?;
-        let (own, listed) = list(&inner).await?;
+        let has_zoned_times = galoo_query::QuerySettings::has_zoned_times(&context.state_ref().read());
+        let (own, listed) = list(&inner, has_zoned_times).await?;
         let tables = self.database(database)?.tables(identity.access.visible_games(shared.backend.games()), &own);
         let declared = shared.backend.node().map(|node| Declared::read(node, database)).unwrap_or_default();
         let objects = Arc::new(Objects::read(database, tables.as_ref(), listed, declared, &self.index_oids).await?);
@@ -216,8 +217,9 @@ pub(crate) type Tables = BTreeMap<String, (SchemaRef, TableType)>;
 /// Returns `schema` with each column's type replaced by its wire type.
 fn as_sent(schema: &Schema) -> SchemaRef {
     let fields = schema.fields().iter();
-    let fields =
-        fields.map(|field| field.as_ref().clone().with_data_type(portable_type(&wire_type(field.data_type()))));
+    let fields = fields.map(|field| {
+        field.as_ref().clone().with_data_type(portable_type(&wire_type(&crate::columns::zoned_type(field))))
+    });
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
@@ -225,7 +227,7 @@ fn as_sent(schema: &Schema) -> SchemaRef {
 pub(crate) type Schemas = BTreeMap<String, Tables>;
 
 /// Lists the game's own schemas and their tables, and returns the tables' providers too.
-async fn list(catalog: &Arc<dyn CatalogProvider>) -> Result<(Schemas, Vec<Listed>), SqlError> {
+async fn list(catalog: &Arc<dyn CatalogProvider>, has_zoned_times: bool) -> Result<(Schemas, Vec<Listed>), SqlError> {
     let mut schemas = Schemas::new();
     let mut listed = Vec::new();
     for schema_name in catalog.schema_names() {
@@ -238,8 +240,9 @@ async fn list(catalog: &Arc<dyn CatalogProvider>) -> Result<(Schemas, Vec<Listed
                 found => found?,
             };
             if let Some(table) = found {
-                tables.insert(name.clone(), (as_sent(&table.schema()), table.table_type()));
-                listed.push(Listed { schema: schema_name.clone(), name, provider: table });
+                let columns = Arc::new(galoo_query::semantics::instants::schema_of(table.as_ref(), has_zoned_times));
+                tables.insert(name.clone(), (as_sent(&columns), table.table_type()));
+                listed.push(Listed { schema: schema_name.clone(), name, provider: table, columns });
             }
         }
     }

@@ -9,7 +9,7 @@ use datafusion::{
     arrow::{
         array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray, StructArray, new_null_array},
         compute::{CastOptions, can_cast_types, cast_with_options},
-        datatypes::{DataType, Field, FieldRef, IntervalUnit, Schema, SchemaRef, TimeUnit},
+        datatypes::{DataType, Field, FieldRef, IntervalUnit, Schema, SchemaRef, TimeUnit, TimestampMillisecondType},
         error::ArrowError,
         util::display::{ArrayFormatter, FormatOptions},
     },
@@ -45,7 +45,7 @@ impl Columns {
         let count = schema.fields().len();
         let fields = schema.fields().iter().enumerate().map(|(index, field)| {
             let name = names.get(index, count).unwrap_or(field.name());
-            let kind = wire_type(field.data_type());
+            let kind = wire_type(&zoned_type(field));
             let mut metadata = field.metadata().clone();
             if kind != DataType::Int32 {
                 // DataFusion keeps the OID marker after a cast to text, but the value is no longer an OID.
@@ -84,6 +84,9 @@ impl Columns {
     pub fn to_wire(array: &ArrayRef, kind: &DataType, zone: &Zone) -> Result<ArrayRef, SqlError> {
         if array.data_type() == kind {
             return Ok(array.clone());
+        }
+        if let Some(instants) = with_zone(array, kind) {
+            return Ok(instants);
         }
         if *kind == DataType::Utf8
             && matches!(array.data_type(), DataType::List(_))
@@ -179,6 +182,27 @@ fn text_of(value: &Value<'_>, sql: Type, zone: &Zone) -> Result<String, SqlError
     }
 }
 
+/// Returns a field's Arrow type, with the zone that the plan leaves out of an [instant](galoo_query::semantics::instants).
+pub(crate) fn zoned_type(field: &Field) -> DataType {
+    fn zoned(kind: &DataType) -> DataType {
+        match kind {
+            DataType::Timestamp(unit, None) => DataType::Timestamp(*unit, Some("+00:00".into())),
+            DataType::List(element) => {
+                DataType::List(Arc::new(element.as_ref().clone().with_data_type(zoned(element.data_type()))))
+            }
+            other => other.clone(),
+        }
+    }
+    let is_zoned = type_of_field(field).is_some_and(|(sql, _)| sql.element() == Type::TimestampTz);
+    if is_zoned { zoned(field.data_type()) } else { field.data_type().clone() }
+}
+
+/// Gives instants the zone of `kind`. Arrow's cast would convert them one by one, from local time.
+fn with_zone(array: &ArrayRef, kind: &DataType) -> Option<ArrayRef> {
+    let DataType::Timestamp(TimeUnit::Millisecond, Some(zone)) = kind else { return None };
+    Some(Arc::new(array.as_primitive_opt::<TimestampMillisecondType>()?.clone().with_timezone(zone.clone())))
+}
+
 /// Returns the Arrow type in which files and Arrow clients receive a column of type `kind`.
 pub(crate) fn portable_type(kind: &DataType) -> DataType {
     match kind {
@@ -194,6 +218,9 @@ pub(crate) fn portable_type(kind: &DataType) -> DataType {
 pub(crate) fn conform(schema: &SchemaRef, arrays: &[ArrayRef], rows: usize) -> Result<RecordBatch, SqlError> {
     let options = CastOptions { safe: false, ..CastOptions::default() };
     let cast = |(field, array): (&FieldRef, &ArrayRef)| {
+        if let Some(instants) = with_zone(array, field.data_type()) {
+            return Ok(instants);
+        }
         cast_with_options(array, field.data_type(), &options).map_err(|error| {
             if portable_type(array.data_type()) == *array.data_type() {
                 return SqlError::from(error);

@@ -266,7 +266,10 @@ mod tests {
     fn put(name: &str, reads: &[&str]) -> Edit {
         let query = format!("SELECT 1 FROM {}", reads.join(", "));
         let reads = reads.iter().map(|read| (*read).to_owned()).collect();
-        Edit::PutView { view: ViewDefinition { name: name.into(), query, reads, is_metric: false }, replace: false }
+        Edit::PutView {
+            view: ViewDefinition { name: name.into(), query, reads, ..ViewDefinition::default() },
+            replace: false,
+        }
     }
 
     fn rename(from: &str, to: &str, is_view: bool) -> Edit {

@@ -42,6 +42,8 @@ pub struct JsonStatement {
     pub parameters: Vec<Value>,
     /// The value of `galoo.max_staleness`, in milliseconds.
     pub max_staleness_ms: u64,
+    /// Whether the statement was stored when event times had the type `timestamp`.
+    pub has_plain_times: bool,
 }
 
 impl JsonQueries {
@@ -91,7 +93,7 @@ impl JsonQueries {
             access: caller.access.clone(),
         };
         let timeout = shared.limits.statement_timeout;
-        let mut settings = Settings::default();
+        let mut settings = Settings::of_stored_sql(!request.has_plain_times);
         settings.set(Scope::Session, "statement_timeout", &timeout.as_millis().to_string())?;
         settings.set(Scope::Session, MAX_STALENESS, &request.max_staleness_ms.to_string())?;
         settings.note_statement(&kind);

@@ -53,8 +53,8 @@ pub(crate) enum Action {
     Create(PipeKind, Box<Definition>),
     SetPaused(PipeKind, bool),
     Drop(PipeKind),
-    /// Sets the retention of a family's changes in milliseconds. 0 stops the tracking.
-    TrackFamily(u64),
+    /// Sets the retention of a family's changes in milliseconds. 0 stops the tracking. Without a time, it stays.
+    TrackFamily(Option<u64>),
 }
 
 impl fmt::Display for PipeChange {

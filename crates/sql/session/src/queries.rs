@@ -19,11 +19,14 @@ use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use galoo_pgtypes::{Type, arrow::type_of, sqlstate};
 use tokio::{sync::watch, time::Instant};
 
+use galoo_query::{QuerySettings, semantics::instants};
+
 use crate::{
     PgLimits, SessionRequest, Shared, SqlBackend, SqlError,
     access::{Access, Action, Permission, run_command},
     activity::{Activity, ConnectionSlot},
     cancel::{canceled, until},
+    columns::zoned_type,
     columns::{Columns, conform, portable_type},
     plan::{self, Parsed, Planned},
     session::Identity,
@@ -93,6 +96,7 @@ impl Queries {
         let request = SessionRequest { access: Some(access.clone()), ..SessionRequest::default() };
         let context = self.0.backend.context(game, request).await?;
 
+        let has_zoned_times = QuerySettings::has_zoned_times(&context.state());
         let mut tables = Vec::new();
         let Some(catalog) = context.catalog(game) else { return Ok(tables) };
         for schema in catalog.schema_names() {
@@ -100,8 +104,9 @@ impl Queries {
             for name in provider.table_names() {
                 if let Some(table) = provider.table(&name).await? {
                     let portable =
-                        |field: &Arc<Field>| field.as_ref().clone().with_data_type(portable_type(field.data_type()));
-                    let fields: Vec<Field> = table.schema().fields().iter().map(portable).collect();
+                        |field: &Arc<Field>| field.as_ref().clone().with_data_type(portable_type(&zoned_type(field)));
+                    let typed = instants::schema_of(table.as_ref(), has_zoned_times);
+                    let fields: Vec<Field> = typed.fields().iter().map(portable).collect();
                     tables.push(TableInfo { schema: schema.clone(), name, columns: Arc::new(Schema::new(fields)) });
                 }
             }
@@ -279,7 +284,7 @@ fn columns(planned: &Planned, parsed: &Parsed) -> SchemaRef {
     let plan = planned.plan.schema().as_arrow();
     let named = Columns::of_query(&planned.plan, parsed);
     let field =
-        |(field, named): (&Arc<Field>, &Arc<Field>)| Field::new(named.name(), sent_type(field.data_type()), true);
+        |(field, named): (&Arc<Field>, &Arc<Field>)| Field::new(named.name(), sent_type(&zoned_type(field)), true);
     let fields: Vec<_> = plan.fields().iter().zip(named.fields.iter()).map(field).collect();
     let warnings = Some(planned.early_warnings()).filter(|warnings| !warnings.is_empty());
     let metadata =

@@ -223,6 +223,8 @@ pub struct Settings {
     has_written: bool,
     /// When the last such transaction ended.
     wrote_at: Option<Instant>,
+    /// Whether the session runs SQL that was stored when event times had the type `timestamp`.
+    pub(crate) has_plain_times: bool,
 }
 
 /// The values of `SET TIME ZONE` and `SET LOCAL TIME ZONE` at a savepoint.
@@ -238,6 +240,11 @@ fn unknown(name: &str) -> SqlError {
 }
 
 impl Settings {
+    /// Returns the default settings for SQL that was written for event times with or without a zone.
+    pub(crate) fn of_stored_sql(has_zoned_times: bool) -> Self {
+        Self { has_plain_times: !has_zoned_times, ..Self::default() }
+    }
+
     /// Applies a setting from the startup message. `RESET` restores this value.
     pub fn set_at_startup(&mut self, name: &str, value: &str) -> Result<(), SqlError> {
         let value = self.check(name, value)?;

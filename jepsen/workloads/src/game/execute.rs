@@ -153,7 +153,12 @@ async fn attempt(
         Action::Forget(id) => {
             client.forget_player(game, id).await.map_err(Failure::of_client)?;
         }
-        Action::Transact(writes) => return transact(&client, game, writes, &key).await.map(Some),
+        Action::Transact(writes) => {
+            let commit_ms = transact(&client, game, writes.iter(), &key).await?;
+            // A retry may list its players in another order. The model counts the transaction once.
+            transact(&client, game, writes.iter().rev(), &key).await?;
+            return Ok(Some(commit_ms));
+        }
         Action::Job { player, cell, amount } => {
             let cell = format!("\"{FAMILY}:{cell}\"");
             let filter = player.as_ref().map(|player| format!(" AND player_id = '{player}'")).unwrap_or_default();
@@ -256,7 +261,12 @@ async fn correct(
 }
 
 /// Returns the commit time in Unix milliseconds.
-async fn transact(client: &Client, game: &str, writes: &[(String, Change)], key: &str) -> Result<u64, Failure> {
+async fn transact(
+    client: &Client,
+    game: &str,
+    writes: impl Iterator<Item = &(String, Change)>,
+    key: &str,
+) -> Result<u64, Failure> {
     let mut transaction = client.game(game).transaction();
     for (player, change) in writes {
         let write = transaction.player(player);

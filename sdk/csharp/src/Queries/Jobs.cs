@@ -173,7 +173,7 @@ public sealed class Job
 public sealed partial class GalooClient
 {
     /// <summary>Starts an <c>UPDATE</c>, <c>INSERT</c> or <c>DELETE</c> that changes each selected row once.</summary>
-    /// <remarks>If a job has this name, the call returns it and ignores the statement, so it can be repeated.</remarks>
+    /// <remarks>A repeated call returns the same job. Another statement or parameter needs another name.</remarks>
     public async Task<Job> StartJobAsync(string name, string statement, IEnumerable<Value>? parameters = null,
         JobOptions? options = null, CancellationToken cancellationToken = default)
     {

@@ -315,8 +315,8 @@ class Game:
     ) -> Job:
         """Starts an `UPDATE`, `INSERT` or `DELETE` on state as a job, which changes each selected row exactly once.
 
-        If a job has this name, the call returns it and ignores the statement, so it is safe to repeat. `timeout` limits
-        the selection of the rows, in seconds. It defaults to the client's.
+        A repeated call returns the existing job, so it is safe. With another statement or parameter, it fails with
+        SQLSTATE 42710. `timeout` limits the selection of the rows, in seconds. It defaults to the client's.
         """
         marked = _state.marks(source, sink, sources, sinks)
         operation = _jobs.start(self._endpoint, name, statement, parameters, dry_run, rows_per_second, marked, timeout)

@@ -31,7 +31,12 @@ class Roles(Feature):
     def write(self, cluster, round):
         self.viewer, other = self.USERS[round % 2], self.USERS[1 - round % 2]
         execute(cluster.game, f"GRANT viewer ON GAME {GAME} TO {self.viewer}")
-        execute(cluster.game, f"REVOKE viewer ON GAME {GAME} FROM {other}")
+        try:
+            execute(cluster.game, f"REVOKE viewer ON GAME {GAME} FROM {other}")
+        except galoo.GalooError as error:
+            # The grant is absent in the first round, after a restore, and when the statement is repeated.
+            if "has no grant" not in str(error):
+                raise
 
     def check(self, cluster):
         for user in ("always", *self.USERS):

@@ -146,7 +146,7 @@ class FileSinks(Sink):
     name = "trace"
 
     def destination(self, cluster):
-        return "FILES 'traces' WITH (format = 'ndjson', flush_interval = '100 ms')"
+        return f"FILES '{cluster.copies}/traces' WITH (format = 'ndjson', flush_interval = '100 ms')"
 
     def delivered(self, cluster):
         files = sorted(cluster.copies.glob("traces/*/[!.]*"), key=lambda file: file.name)
@@ -158,5 +158,5 @@ class FileSinks(Sink):
     def after_restore(self, cluster):
         expect_rows(cluster.game, "SELECT state FROM galoo.sinks WHERE name = 'trace'", [("paused",)])
         execute(cluster.game, "ALTER SINK trace RESUME")
-        # The new cluster has its own directory.
+        # The new cluster starts with an empty export directory.
         self.rows = []

@@ -89,7 +89,7 @@ SHOW TABLES;
 VALUES ('events', 'BASE TABLE'), ('players', 'BASE TABLE'), ('state', 'BASE TABLE'), ('state_versions', 'BASE TABLE');
 DESCRIBE SELECT player_id, event_time, price, level::numeric AS level FROM events;
 -- reference:
-VALUES ('player_id', 'text', 'NO'), ('event_time', 'timestamp without time zone', 'NO'),
+VALUES ('player_id', 'text', 'NO'), ('event_time', 'timestamp with time zone', 'NO'),
     ('price', 'double precision', 'YES'), ('level', 'numeric', 'YES');
 CREATE TEMP TABLE kits (name text PRIMARY KEY, size int);
 DESCRIBE kits;

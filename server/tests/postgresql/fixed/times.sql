@@ -81,34 +81,38 @@ SELECT * FROM laps ORDER BY id;
 
 -- case: local-times
 -- The events lie around the clock changes of these zones.
-SELECT n, event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Australia/Lord_Howe' AS island,
-    to_char(event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Paris', 'DD HH24:MI') AS paris,
-    extract(hour FROM event_time AT TIME ZONE 'UTC' AT TIME ZONE 'America/Toronto') AS toronto FROM events ORDER BY n;
-SELECT (event_time AT TIME ZONE 'UTC' AT TIME ZONE 'America/Toronto')::date AS day,
-    date_trunc('month', event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Pacific/Auckland') AS month,
-    time_bucket('12 hours', event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Paris') AS half, sum(n)
+SELECT n, event_time AT TIME ZONE 'Australia/Lord_Howe' AS island,
+    to_char(event_time AT TIME ZONE 'Europe/Paris', 'DD HH24:MI') AS paris,
+    extract(hour FROM event_time AT TIME ZONE 'America/Toronto') AS toronto FROM events ORDER BY n;
+SELECT (event_time AT TIME ZONE 'America/Toronto')::date AS day,
+    date_trunc('month', event_time AT TIME ZONE 'Pacific/Auckland') AS month,
+    time_bucket('12 hours', event_time AT TIME ZONE 'Europe/Paris') AS half, sum(n)
 FROM events GROUP BY 1, 2, 3 ORDER BY 1, 2, 3;
+-- The pair suits a timestamp in UTC, and would shift a timestamptz the wrong way.
+-- expect: refusal
+SELECT event_time AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Paris' FROM events;
 
 -- case: direction-of-a-conversion
 -- A timestamp is read as a local time of the zone. A timestamptz becomes one.
-SELECT n, event_time AT TIME ZONE 'Asia/Kathmandu' AS instant,
-    date_part('hour', event_time AT TIME ZONE 'America/Toronto'),
-    timezone('America/Toronto', event_time::timestamptz) AS local FROM events ORDER BY n;
+SELECT n, event_time::timestamp AT TIME ZONE 'Asia/Kathmandu' AS instant,
+    date_part('hour', event_time::timestamp AT TIME ZONE 'America/Toronto'),
+    timezone('America/Toronto', event_time) AS local FROM events ORDER BY n;
 
 -- case: local-buckets
-SELECT n, date_trunc('week', event_time::timestamptz, 'America/Toronto'),
-    date_trunc('day', event_time AT TIME ZONE 'UTC', 'Australia/Lord_Howe') FROM events ORDER BY n;
+SELECT n, date_trunc('week', event_time, 'America/Toronto'),
+    date_trunc('day', event_time, 'Australia/Lord_Howe') FROM events ORDER BY n;
 SELECT n, time_bucket('1 day', event_time, 'America/Toronto'), time_bucket('1 month', event_time, 'Europe/Paris')
 FROM events ORDER BY n;
 -- reference:
-SELECT n, date_trunc('day', event_time AT TIME ZONE 'UTC', 'America/Toronto'),
-    date_trunc('month', event_time AT TIME ZONE 'UTC', 'Europe/Paris') FROM events ORDER BY n;
+SELECT n, date_trunc('day', event_time, 'America/Toronto'),
+    date_trunc('month', event_time, 'Europe/Paris') FROM events ORDER BY n;
 
 -- case: zone-of-the-session
 SET TIME ZONE 'America/Sao_Paulo';
 SHOW TimeZone;
-SELECT n, event_time AT TIME ZONE 'UTC' AS instant, (event_time AT TIME ZONE 'UTC')::date AS day FROM events ORDER BY n;
-SELECT n FROM events WHERE event_time AT TIME ZONE 'UTC' < timestamptz '2024-01-30 21:00' ORDER BY n;
+SELECT n, event_time, event_time::date AS day, event_time AT TIME ZONE 'UTC' AS utc FROM events ORDER BY n;
+SELECT n FROM events WHERE event_time < timestamptz '2024-01-30 21:00' ORDER BY n;
+SELECT n FROM events WHERE event_time < '2024-01-30 21:00' ORDER BY n;
 -- expect: error
 SET TIME ZONE 'Middle_Earth/Shire';
 SELECT timestamptz '2024-07-01 01:00+02' AS unchanged;

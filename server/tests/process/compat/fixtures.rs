@@ -9,7 +9,7 @@
 
 mod old_peers;
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
 use galoo_proto::ClusterVersion;
 
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     scripts::run_script,
-    support::{self, Row, done},
+    support::{self, Row},
 };
 
 /// The releases before the last one, newest first. Their nodes raise the cluster version when they start.
@@ -173,7 +173,7 @@ fn upgrade(release: &Release, name: &str, last_node: LastNode) {
     let running = node_count - usize::from(last_node != LastNode::Starts);
     let deployment =
         Deployment::open(directory, node_count, running, &["--config", config.to_str().expect("a UTF-8 path")]);
-    let mut fixture = Fixture { release, expected: &expected, directory, deployment };
+    let mut fixture = Fixture { release, expected: &expected, directory, deployment, logs_in: false };
     for node in 0..running {
         let status = fixture.galoo(node, &["status"]).expect("a status");
         assert_eq!(status[0]["cluster_version"], ClusterVersion::OLDEST.number(), "only the operator goes further");
@@ -204,7 +204,8 @@ fn upgrade(release: &Release, name: &str, last_node: LastNode) {
     fixture.verify("after a restart", &expected.after);
 
     // The release's rows and segments must also survive a compaction in the newest formats.
-    fixture.galoo(0, &["cluster", "upgrade"]).expect("the cluster version is raised");
+    fixture.galoo(0, &["cluster", "upgrade", "--require-credentials"]).expect("the cluster version is raised");
+    fixture.logs_in = true;
     fixture.galoo(0, &["compact", "--game", &expected.game]).expect("compaction succeeds");
     fixture.verify("after an upgrade and a compaction", &expected.after);
 
@@ -247,6 +248,8 @@ struct Fixture<'a> {
     expected: &'a Expected,
     directory: &'a Path,
     deployment: Deployment,
+    /// Whether commands log in as the fixture's user, as they must after the upgrade.
+    logs_in: bool,
 }
 
 impl Fixture<'_> {
@@ -276,9 +279,18 @@ impl Fixture<'_> {
 
     /// Compares every node's checksums with the first node's. They also differ while a replica is lagging.
     fn diverged_replicas(&self, phase: &str) -> Vec<String> {
-        let Deployment::Cluster(cluster) = &self.deployment else { return Vec::new() };
-        let replicas: Vec<_> =
-            (0..self.deployment.node_count()).map(|node| done(cluster.replicas(node, &self.expected.game))).collect();
+        let Deployment::Cluster(_) = &self.deployment else { return Vec::new() };
+        let of_node = |node: usize| -> BTreeMap<String, [Value; 3]> {
+            let lines = self.galoo(node, &["checksum", "--local", "--game", &self.expected.game]).expect("checksums");
+            let state = |shard: &Value| ["applied", "events", "checksum"].map(|key| shard[key].clone());
+            lines[0]
+                .as_array()
+                .expect("shards")
+                .iter()
+                .map(|shard| (shard["shard"].to_string(), state(shard)))
+                .collect()
+        };
+        let replicas: Vec<_> = (0..self.deployment.node_count()).map(of_node).collect();
         if replicas.iter().all(|shards| !shards.is_empty() && *shards == replicas[0]) {
             Vec::new()
         } else {
@@ -328,6 +340,9 @@ impl Fixture<'_> {
         let mut command = support::binary().command(arguments);
         command.args(["--json", "--addr"]).arg(self.deployment.grpc(node).to_string());
         command.env("PGPASSWORD", &self.expected.password);
+        if self.logs_in {
+            command.env("GALOO_USER", &self.expected.user).env("GALOO_PASSWORD", &self.expected.password);
+        }
         let output = support::output(command, COMMAND_TIMEOUT);
         if !output.status.success() {
             return Err(format!("{output:?}"));

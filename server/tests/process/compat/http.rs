@@ -37,7 +37,7 @@ pub fn route_regressions(release: &Release, address: SocketAddr) -> Vec<String> 
 fn status_and_media_type(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("a connection");
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("a valid timeout");
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: galoo\r\nConnection: close\r\n\r\n").expect("a sent request");
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("a sent request");
     let lines = BufReader::new(stream).lines().map(|line| line.expect("a response header").to_ascii_lowercase());
     let headers: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
     let status = headers.first().and_then(|line| line.split(' ').nth(1));

@@ -66,7 +66,7 @@ pub fn replay(release: &Release, list: &str, directory: &Path, mut deployment: O
 
     let command_lines = release.surface("cli");
     let mut regressions = Vec::new();
-    for step in parse(&release.surface(list)) {
+    for step in with_upgrade_steps(parse(&release.surface(list))) {
         let command = cli::command_of(&command_lines, &step.arguments);
         let unlisted_keys = |stdout: &[u8]| BREAKS.unlisted(missing_keys(&command, &step.keys, stdout));
         let arguments: Vec<String> = step.arguments.iter().map(fill).collect();
@@ -105,6 +105,36 @@ pub fn replay(release: &Release, list: &str, directory: &Path, mut deployment: O
         }
     }
     regressions
+}
+
+/// Applies the changelog's upgrade steps to the commands of a release. Later steps depend on these, so they cannot
+/// just be listed as breaks.
+fn with_upgrade_steps(steps: Vec<Step>) -> Vec<Step> {
+    let has_operator = steps.iter().flat_map(|step| &step.arguments).any(|argument| argument == "--operator");
+    let mut upgraded = Vec::new();
+    let mut login = Vec::new();
+    for mut step in steps {
+        if let Some(position) = step.arguments.iter().position(|argument| argument == "--anonymous-id") {
+            step.arguments[position + 1] = format!("device-{:032x}", 1);
+        }
+        if step.arguments.iter().any(|argument| argument == "--addr") {
+            step.arguments.extend(login.iter().cloned());
+        }
+
+        // The first user must be an operator, and all later commands need credentials.
+        if step.mode == "password" && login.is_empty() && !has_operator {
+            let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+            for (mode, line) in
+                [("write", "password password"), ("password", "user set admin --operator --addr {addr}")]
+            {
+                upgraded.push(Step { mode: mode.to_owned(), exit_code: 0, arguments: words(line), keys: Vec::new() });
+            }
+            login = words("--user admin --password-file {dir}/password");
+            step.arguments.extend(login.iter().cloned());
+        }
+        upgraded.push(step);
+    }
+    upgraded
 }
 
 fn parse(lines: &[String]) -> Vec<Step> {

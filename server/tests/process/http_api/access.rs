@@ -82,8 +82,8 @@ fn a_loopback_listener_refuses_other_host_names_without_a_key() {
     }
     api.post_with("events", &[rebound, &key(&api, "g", "ingest")], EVENT).ok();
     api.post("sql", ROLLUP).ok();
-    for path in ["/healthz", "/metrics", "/games/g/rollups/r/live"] {
-        assert!(stream_head(&api, path, rebound).contains(" 200 "), "{path}");
+    for (path, status) in [("/healthz", " 200 "), ("/metrics", " 403 "), ("/games/g/rollups/r/live", " 403 ")] {
+        assert!(stream_head(&api, path, rebound).contains(status), "{path}");
     }
 }
 
@@ -138,14 +138,14 @@ fn a_key_has_only_its_own_rights() {
 #[test]
 fn sql_needs_credentials_once_a_user_exists() {
     let api = Api::start("");
-    api.post("sql", r#"{"query":"CREATE USER ann PASSWORD 'secret'"}"#).ok();
+    let backend = key(&api, "g", "backend");
+    api.post("sql", r#"{"query":"CREATE USER ann SUPERUSER PASSWORD 'secret'"}"#).ok();
     api.post("sql", QUERY).error(401, "unauthenticated");
     // ann:secret, ann:wrong and bob:secret
     api.post_with("sql", &["Authorization: Basic YW5uOnNlY3JldA=="], QUERY).ok();
     for header in ["Authorization: Basic YW5uOndyb25n", "Authorization: Basic Ym9iOnNlY3JldA=="] {
-        api.post_with("sql", &[header], QUERY).error(403, "permission_denied");
+        api.post_with("sql", &[header], QUERY).error(401, "unauthenticated");
     }
-    let backend = key(&api, "g", "backend");
     api.post_with("sql", &[&backend], QUERY).ok();
     api.post_with("sql", &[&backend], r#"{"query":"DROP USER ann"}"#).error(403, "permission_denied");
 }

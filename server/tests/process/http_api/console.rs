@@ -55,7 +55,7 @@ fn grpc_web_admits_only_the_nodes_own_pages_and_its_users() {
     }
     api.post(&format!("/v1/rpc/{STATUS}"), "{}").error(415, "unsupported_media_type");
 
-    api.post("sql", json!({"query": "CREATE USER ann PASSWORD 'secret'"})).ok();
+    api.post("sql", json!({"query": "CREATE USER ann SUPERUSER PASSWORD 'secret'"})).ok();
     // ann:wrong and ann:secret
     for headers in [&["galoo-from: 2"], &["Authorization: Basic YW5uOndyb25n"]] {
         assert_eq!(call(&api, "galoo.admin.v1.Admin/SetUser", headers), Err(16));

@@ -69,21 +69,17 @@ fn every_body_format_stores_its_valid_events_once() {
 }
 
 #[test]
-fn a_time_of_zero_is_stored_with_a_warning() {
+fn a_time_of_zero_is_refused() {
     let api = Api::start("");
     let timed = |player: &str, time: Value| json!({"player_id": player, "event_type": "e", "event_time_ms": time});
-    // The first event fails to parse and the second is invalid, so the node's indexes differ from the positions.
     let events = json!([{}, timed("", json!(0)), timed("a", json!(0)), timed("b", Value::Null), timed("c", json!(1))]);
     let response = api.post("events", events).ok();
     let results = &response["results"];
-    assert_eq!((response["stored"].as_u64(), response["failed"].as_u64()), (Some(3), Some(2)));
-    let actions = [0, 1, 2, 3, 4].map(|index| results[index]["notice"]["action"].as_str());
-    assert_eq!(actions, [None, None, Some("warned"), None, None]);
-    assert_eq!(results[2]["status"], "ok");
-    assert!(results[2]["notice"]["message"].as_str().expect("a message").starts_with("event_time_ms is 0"));
-    assert_eq!(api.get("players/a/events").ok()["events"][0]["event_time_ms"], 0);
+    assert_eq!([0, 1, 2, 3, 4].map(|index| results[index]["status"] == "ok"), [false, false, false, true, true]);
+    assert!(results[2].to_string().contains("event_time_ms is 0"), "{results}");
+    assert_eq!(api.get("players/a/events").ok()["events"], json!([]));
     assert!(api.get("players/b/events").ok()["events"][0]["event_time_ms"].as_i64() > Some(1_600_000_000_000));
-    assert_eq!(api.post("events", timed("d", json!(0))).ok()["results"][0], results[2]);
+    api.post("events", timed("d", json!(0))).error(400, "invalid_argument");
 }
 
 #[test]

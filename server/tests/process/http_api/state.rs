@@ -68,7 +68,7 @@ fn a_trade_is_atomic_and_happens_once() {
     }
     let error = api.post("transactions", &trade).error(409, "cell_conflict");
     assert_eq!([&error["write"], &error["index"], &error["found"]], [&json!(1), &json!(0), &json!(40)]);
-    let other = json!({"writes": [add("b", 1)]});
+    let other = json!({"writes": [add("a", 1), add("b", 1)]});
     api.post_with("transactions", &["Idempotency-Key: t"], other).error(422, "idempotency_key_conflict");
 
     let read = api.post("read", json!({"player_ids": ["b", "nobody", "a"]})).ok();

@@ -35,6 +35,13 @@ pub struct CatalogEntry {
 }
 
 impl CatalogEntry {
+    /// Returns whether the column is a float although the property is undeclared and some of its values are strings.
+    pub fn has_strings_as_floats(&self) -> bool {
+        self.declared == ValueKind::Any
+            && self.column_type == ColumnType::Float
+            && Kinds::STRING.within(self.profile().kinds)
+    }
+
     /// Returns the profile of the property's values.
     pub fn profile(&self) -> Profile {
         Profile::from_bits(self.property.kinds)

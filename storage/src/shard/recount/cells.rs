@@ -8,7 +8,7 @@ use super::Scope;
 use crate::{
     Error, Result,
     cell::{CurrentCell, is_readable},
-    columns::{CellColumn, CellName, IdGroup, family_prefix, value_kind},
+    columns::{CellColumn, CellName, IdGroup, WHOLE_FLOAT, family_prefix, precise_kind, resolved, value_kind},
     engine::{Direction, Family},
     key::{self, CellKey},
     properties::{Kinds, Profile},
@@ -44,7 +44,7 @@ struct ColumnCount {
 }
 
 fn is_mixed(kinds: Kinds) -> bool {
-    Profile::from(kinds).is_mixed()
+    Profile::from(resolved(kinds)).is_mixed()
 }
 
 impl ColumnCount {
@@ -153,10 +153,11 @@ impl CellCounts {
 
             let newest = CurrentCell::decode(row)?.values.into_iter().next();
             let live = newest.filter(|newest| newest.expires > view.read_time());
-            let kinds = live.map_or(Kinds::default(), |live| value_kind(&live.value));
             let group = IdGroup::of_id(&player);
             for count in counts.iter_mut().filter(|count| count.group.is_none_or(|own| own == group)) {
-                count.found = count.found.with(kinds);
+                // A replica of an earlier format does not know whole floats, so only a column that has them gets one.
+                let kind_of = if WHOLE_FLOAT.within(count.stored) { precise_kind } else { value_kind };
+                count.found = count.found.with(live.as_ref().map_or(Kinds::default(), |live| kind_of(&live.value)));
                 count.has_history |= is_readable(Family::Cells, row, Hlc(view.state().gc_hlc));
             }
             counts.retain(|count| !count.is_decided());

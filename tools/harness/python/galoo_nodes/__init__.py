@@ -14,6 +14,7 @@ client libraries. `.cargo/config.toml` puts the package on the `PYTHONPATH` of t
 import contextlib
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -29,6 +30,7 @@ WAIT_SECONDS_MAX = 120
 VERIFY_SECONDS_MAX = 10
 LOG_SHOWN_BYTES_MAX = 4096
 EXIT_UNAVAILABLE = 4
+EXIT_OUTCOME_UNKNOWN = 5
 # The most addresses of `--join`. Further nodes join the initialized cluster.
 FOUNDERS_MAX = 9
 KILL_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
@@ -338,18 +340,21 @@ class Cluster:
         return done.stderr
 
     def cli(self, *words: str, node: Node | None = None, stdin: str = "") -> Any:
-        """Runs a command with `--json`, and repeats it while the cluster is unavailable.
+        """Runs a command with `--json`, and repeats it while the cluster is unavailable or the outcome is unknown.
 
-        A new game gets the standing rollups.
+        A write is repeated with the idempotency key that it has printed. SQL has none, so a statement that can meet a
+        fault must be idempotent. A new game gets the standing rollups.
         """
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while True:
             done = self.attempt(*words, "--json", node=node, stdin=stdin)
-            if done.returncode != EXIT_UNAVAILABLE or time.monotonic() > deadline:
+            if done.returncode not in (EXIT_UNAVAILABLE, EXIT_OUTCOME_UNKNOWN) or time.monotonic() > deadline:
                 expect(done.returncode == 0, f"galoo {' '.join(words)}: {done.stdout}{done.stderr}")
                 if words[:2] == ("game", "create") and not self.bare_because:
                     self.cli("sql", "--game", words[2], node=node, stdin=STANDING_ROLLUPS.read_text())
                 return json.loads(done.stdout or "null")
+            if "--idempotency-key" not in words and (key := re.search(r"--idempotency-key (\w+)", done.stderr)):
+                words = (*words, "--idempotency-key", key[1])
             time.sleep(0.1)
 
     def shards(self, game: str) -> list[dict[str, Any]]:

@@ -237,6 +237,7 @@ impl DataDir {
         };
         let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
         fs::create_dir_all(path).map_err(failed("create", path))?;
+        galoo_objects::make_private(path);
         // Sync the directory's own entry even if it existed. An operator or an interrupted start may have created it
         // without a sync.
         for made in path.ancestors().take(missing.max(1)) {

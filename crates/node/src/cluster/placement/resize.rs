@@ -1,14 +1,11 @@
-//! Adds and removes replicas until each group has as many as its game, and grows the system game with the cluster.
+//! Adds and removes replicas until each group has as many as its game, and grows games with the cluster.
 //!
 //! The counts differ after `galoo game alter --replicas` and after `galoo recover`. This runs even while the balancer
 //! is off.
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_cluster::{
-    META_GROUP,
-    placement::spread::{Candidates, REPLICAS_DEFAULT},
-};
+use galoo_cluster::{META_GROUP, placement::spread::Candidates};
 use galoo_proto::{
     ShardId,
     meta::{GameRecord, SetGameReplicas, meta_command::Body},
@@ -23,17 +20,29 @@ components!(local: LocalNode, clock: Clock, dispatcher: Dispatcher, placement: P
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
+/// Returns the higher number of replicas that a game without an explicit number can get on `live` nodes.
+fn grown_replicas(game: &GameRecord, live: usize) -> Option<u32> {
+    // A restore places the replicas of its game by itself.
+    if game.restored.as_ref().is_some_and(|restored| restored.staging_node != 0) {
+        return None;
+    }
+    // A system game from before cluster version 5 does not name its wanted number.
+    let wanted = if game.name == SYSTEM_GAME && !game.maintains_replicas { 3 } else { 0 }.max(game.wanted_replicas);
+    [5, 3].into_iter().find(|replicas| (game.replicas + 1..=wanted).contains(replicas) && *replicas as usize <= live)
+}
+
 async fn resize(node: &Components) {
     let state = node.local.meta();
     let unreachable = node.clock.unreachable_nodes();
     let candidates = Candidates::new(&state, &unreachable);
 
-    let has_default_of_one = |game: &GameRecord| game.replicas == 1 && !game.maintains_replicas;
-    if state.game(SYSTEM_GAME).is_some_and(has_default_of_one) && candidates.live().len() >= REPLICAS_DEFAULT {
-        let grow = SetGameReplicas { game: SYSTEM_GAME.to_owned(), replicas: 3, is_default: true };
+    let live = candidates.live().len();
+    for game in state.games() {
+        let Some(replicas) = grown_replicas(game, live) else { continue };
+        let grow = SetGameReplicas { game: game.name.clone(), replicas, is_default: true };
         match node.dispatcher.propose_meta(Body::SetGameReplicas(grow)).await {
-            Ok(_) => info!("the cluster has grown; replicating the system game"),
-            Err(failure) => debug!(%failure, "cannot replicate the system game; retrying"),
+            Ok(_) => info!(game = game.name, replicas, "the cluster has grown; replicating the game"),
+            Err(failure) => debug!(game = game.name, %failure, "cannot replicate the game; retrying"),
         }
     }
 

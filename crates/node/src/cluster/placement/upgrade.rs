@@ -27,11 +27,11 @@ use crate::{
 const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
 /// The cluster versions that a node reports.
-#[derive(Clone, Copy)]
 struct NodeVersions {
     supported: ClusterVersion,
     /// The version in the node's data directory.
     recorded: ClusterVersion,
+    keyless_clients: Vec<String>,
 }
 
 impl Placement {
@@ -83,7 +83,12 @@ impl Placement {
     }
 
     /// Raises the cluster version to the newest one, and waits until every node has recorded it.
-    pub async fn upgrade_cluster(self: &Arc<Self>) -> Result<UpgradeClusterResponse, NodeError> {
+    ///
+    /// A cluster with users then refuses clients without credentials, which `require_credentials` must confirm.
+    pub async fn upgrade_cluster(
+        self: &Arc<Self>,
+        require_credentials: bool,
+    ) -> Result<UpgradeClusterResponse, NodeError> {
         self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
         let meta = self.local.meta();
         let target = ClusterVersion::NEWEST;
@@ -96,12 +101,22 @@ impl Placement {
         let nodes: Vec<u64> = members.map(|node| node.id).collect();
         let report = || try_join_all(nodes.iter().map(|node| self.request_versions(NodeId(*node))));
         let reports = report().await?;
-        let too_old = nodes.iter().zip(reports).filter(|(_, versions)| versions.supported < target);
+        let too_old = nodes.iter().zip(&reports).filter(|(_, versions)| versions.supported < target);
         let too_old: Vec<_> = too_old.map(|(node, _)| NodeId(*node).to_string()).collect();
         if !too_old.is_empty() {
             return Err(NodeError::InvalidState(format!(
                 "cannot raise the cluster version to {target}: the binary is too old on {}; upgrade it there first",
                 too_old.join(", ")
+            )));
+        }
+        if meta.users().len() > 0 && !self.local.config().security.is_enforced() && !require_credentials {
+            let seen: std::collections::BTreeSet<_> =
+                reports.into_iter().flat_map(|report| report.keyless_clients).collect();
+            let seen = if seen.is_empty() { "none".to_owned() } else { Vec::from_iter(seen).join(", ") };
+            return Err(NodeError::InvalidState(format!(
+                "this cluster has users, so at version {target} every client needs credentials. Clients that have \
+                 connected without any since the nodes started: {seen}. Give them API keys or passwords, and run \
+                 `galoo cluster upgrade --require-credentials`"
             )));
         }
         let raise = Body::RaiseVersion(RaiseVersion { version: target.number(), nodes: nodes.clone() });
@@ -120,14 +135,18 @@ impl Placement {
     /// Requests a node's versions. Waits briefly for the connection, because the node has often just restarted.
     async fn request_versions(&self, node: NodeId) -> Result<NodeVersions, NodeError> {
         if node == self.local.identity().node() {
-            return Ok(NodeVersions { supported: ClusterVersion::NEWEST, recorded: self.local.recorded_version() });
+            return Ok(NodeVersions {
+                supported: ClusterVersion::NEWEST,
+                recorded: self.local.recorded_version(),
+                keyless_clients: self.local.keyless_clients(),
+            });
         }
         let deadline = Instant::now() + 3 * PROBE_INTERVAL;
         while let Some(peer) = self.local.transport().peer(node).filter(|_| Instant::now() < deadline) {
             match peer.probe().await {
                 Ok(report) => {
                     let [supported, recorded] = [report.version_max, report.version].map(ClusterVersion::from_number);
-                    return Ok(NodeVersions { supported, recorded });
+                    return Ok(NodeVersions { supported, recorded, keyless_clients: report.keyless_clients });
                 }
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }

@@ -133,8 +133,25 @@ impl Catalog {
         self.propagate(game, &[Body::DefineRollup(next)]).await
     }
 
+    /// Fails if a game is protected and events have expired, so that a rollup may be their only record.
+    pub async fn check_rollup_is_unprotected(&self, game: &str, name: &str) -> Result<(), NodeError> {
+        let (meta, game_id) = self.read_latest_meta(game).await?;
+        let exists = meta.rollups(game_id).any(|rollup| rollup.name == name);
+        if !exists || !meta.game(game).is_some_and(|record| record.protected) {
+            return Ok(());
+        }
+        if self.reads.game_views(game).await?.iter().all(|view| view.state().events_from_ms <= 0) {
+            return Ok(());
+        }
+        Err(NodeError::InvalidState(format!(
+            "game {game:?} is protected, and rollup {name:?} may be the only record of its expired events; `galoo game \
+             alter {game} --protected false` removes the protection"
+        )))
+    }
+
     /// Drops a rollup, including its cells and its earlier versions.
     pub async fn drop_rollup(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
+        self.check_rollup_is_unprotected(game, name).await?;
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let drop = DropRollup { game: game.to_owned(), name: name.to_owned() };
         let commands = |newest: &Rollup| {

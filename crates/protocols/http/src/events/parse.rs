@@ -51,6 +51,8 @@ fn time_ms(given: &Number) -> Result<i64, ApiError> {
     // The cast saturates, and the node checks the range.
     match given.as_i64().or_else(|| given.as_f64().map(|float| float.floor() as i64)).unwrap_or(i64::MAX) {
         EVENT_TIME_UNSET => Err(Invalid::Time { value: EVENT_TIME_UNSET }.into()),
+        // This is the default of an unassigned field in most languages.
+        0 => Err(ApiError::invalid(format!("event_time_ms is {given}; omit it to use the server's time"))),
         value if UNIX_SECONDS.contains(&value) => {
             Err(ApiError::invalid(format!("event_time_ms is {given}, which looks like seconds; send milliseconds")))
         }
@@ -146,10 +148,10 @@ mod tests {
         for text in ["1700000000000", "1700000000000.9", "1.7e12"] {
             assert_eq!(time_of(text), Ok(1_700_000_000_000));
         }
-        assert_eq!([time_of("0"), time_of("-0.5"), time_of("null")], [Ok(0), Ok(-1), Ok(EVENT_TIME_UNSET)]);
+        assert_eq!([time_of("1"), time_of("-0.5"), time_of("null")], [Ok(1), Ok(-1), Ok(EVENT_TIME_UNSET)]);
         for text in ["1700000000", "1700000000.25"] {
             assert!(time_of(text).unwrap_err().contains("looks like seconds"), "{text}");
         }
-        assert!(time_of("-1e300").is_err());
+        assert!(["-1e300", "0", "0.0"].into_iter().all(|text| time_of(text).is_err()));
     }
 }

@@ -54,7 +54,7 @@ use self::{
 use crate::{PUBLIC, dialect::syntax::spelled};
 
 /// Maximum number of marks, which are the bits of [`Event::marks`].
-pub(crate) const MARKS_MAX: usize = 32;
+pub(crate) const MARKS_MAX: usize = galoo_storage::rollup::summary::funnel::STEPS_MAX;
 
 /// The types of an aggregate's arguments before its marks.
 const FIXED_ARGUMENTS: [DataType; 6] = [

@@ -4,7 +4,8 @@
 //! mistyped value may later turn a numeric column into text. Such a property gets an **assumed type**: for this
 //! definition only, the `events` table behaves as if the property had been declared. A declared type is never replaced.
 //! An ordinary query assumes only that a text column with numbers is numeric where it computes with it, compares it
-//! with a number or takes its extreme. All queries but rollups read the columns of cells in that way too.
+//! with a number or takes its extreme, and that a float column with strings is text where it only tells its values
+//! apart. All queries but rollups read the columns of cells in that way too.
 //!
 //! The first guess comes from the syntax ([`usage`]), and the planner decides whether a guess is valid. Nothing is
 //! stored for a view or an alert, so each read follows the values of its snapshot. A rollup stores the types in its
@@ -29,6 +30,7 @@ use datafusion::{
     sql::sqlparser::ast::Statement,
 };
 use futures::future::BoxFuture;
+use galoo_pgtypes::sqlstate;
 use galoo_proto::{limits::PROPERTY_NAME_BYTES_MAX, meta::ViewDefinition, value::ValueKind};
 use galoo_storage::{
     properties::{ColumnType, Kinds, Profile},
@@ -185,6 +187,17 @@ pub(crate) fn has_values(catalog: &Catalog, name: &str) -> bool {
     catalog.get(name).is_some_and(|entry| !entry.profile().kinds.within(Kinds::NULL))
 }
 
+/// Returns whether `written` differs from `existing` only in case and underscores, by one letter, or by two swapped
+/// ones. Names that differ in a digit, such as `slot1` and `slot2`, are distinct, and so are very short ones.
+fn is_likely_meant(written: &str, existing: &str) -> bool {
+    /// The length from which one letter is more likely a slip than a difference.
+    const LENGTH_MIN: usize = 5;
+    let plain = |name: &str| name.to_lowercase().replace('_', "");
+    let digits = |name: &str| name.chars().filter(char::is_ascii_digit).collect::<String>();
+    let is_close = written.len().max(existing.len()) >= LENGTH_MIN && digits(written) == digits(existing);
+    strsim::osa_distance(&plain(written), &plain(existing)) <= usize::from(is_close)
+}
+
 /// Returns the queries of the views that `statement` reads, directly or through other views.
 fn queries_of_views(statement: &Statement, all: &[ViewDefinition]) -> Vec<Statement> {
     let mut names: Vec<String> = Vec::new();
@@ -260,6 +273,7 @@ impl Search<'_> {
             let Some((name, usage)) = planned.as_ref().err().and_then(|error| self.missing_property(error)) else {
                 return planned;
             };
+            self.check_spelling(&name)?;
             let column_type = self.implied_type(&name, usage).unwrap_or(ColumnType::Text);
             self.missing.insert(name, column_type);
         }
@@ -277,6 +291,19 @@ impl Search<'_> {
         let usage = self.usages.get(name).filter(|_| self.purpose != Purpose::Query || self.stored.contains(name))?;
         (is_new && has_capacity && !is_misspelled && name.len() <= PROPERTY_NAME_BYTES_MAX)
             .then(|| (name.to_owned(), usage))
+    }
+
+    /// Fails if a new definition names a property that no event has, and that is almost an existing one.
+    fn check_spelling(&self, name: &str) -> Result<()> {
+        if !matches!(self.purpose, Purpose::NewRollup | Purpose::NewQuery) || self.stored.contains(name) {
+            return Ok(());
+        }
+        let Some((meant, _)) = self.catalog.iter().find(|(own, _)| is_likely_meant(name, own)) else { return Ok(()) };
+        let message = format!(
+            "no event has the property {name:?}; perhaps you meant {meant:?}. Otherwise declare it first, with `galoo \
+             property declare`"
+        );
+        Err(semantics::failure(sqlstate::UNDEFINED_COLUMN, message))
     }
 
     fn profile(&self, name: &str) -> Profile {
@@ -350,7 +377,7 @@ impl Search<'_> {
     }
 
     /// Returns numeric types for the text columns that `plan` accepts, but treats as numbers. It would fail at their
-    /// first mistyped value, or find the wrong minimum or maximum.
+    /// first mistyped value, or find the wrong minimum or maximum. Also returns text for the reverse case.
     fn numbers_in_text(&self, plan: &LogicalPlan) -> Types {
         let uses = NumericUses::of(plan, self.usages.numbers());
         let mut types = Types::new();
@@ -375,6 +402,14 @@ impl Search<'_> {
                 && self.may_assume(name, wanted)
             {
                 types.insert(name.to_owned(), wanted);
+            }
+            // As floats, the builds "1.10" and "1.1" would be one.
+            let is_label = match self.purpose {
+                Purpose::NewRollup => entry.has_strings_as_floats(),
+                _ => uses.labels().any(|label| label == name),
+            };
+            if is_label && self.usages.get(name) == Some(Usage::Any) {
+                types.insert(name.to_owned(), ColumnType::Text);
             }
         }
         types

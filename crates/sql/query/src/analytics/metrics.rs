@@ -42,6 +42,9 @@ use crate::{
 /// The name of the rollup from which the metrics of players and revenue are derived.
 const FACTS: &str = "player_facts";
 
+/// The columns of the metrics' views that are instants. A `day` is a local date, and stays a `timestamp`.
+pub(crate) const INSTANTS: [&str; 5] = ["minute", "started", "ended", "first_event", "last_event"];
+
 /// A statement about game metrics.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Statement {

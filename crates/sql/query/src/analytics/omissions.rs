@@ -55,6 +55,8 @@ pub struct Omissions {
     misfits: Vec<Reading>,
     /// The warnings about the columns of player state that a wildcard lacks, or that are read as numbers.
     columns: BTreeSet<String>,
+    /// One of the warnings about a wildcard.
+    incomplete_wildcard: Option<String>,
     /// For each rollup with expressions, the values that each of its tables could not convert.
     unconverted: BTreeMap<String, Vec<Arc<AtomicU64>>>,
     counts: Arc<MisfitCounts>,
@@ -76,6 +78,7 @@ impl Omissions {
             missing: BTreeSet::new(),
             misfits: Vec::new(),
             columns: BTreeSet::new(),
+            incomplete_wildcard: None,
             unconverted: BTreeMap::new(),
             counts: session.config().get_extension::<MisfitCounts>()?,
         };
@@ -98,6 +101,7 @@ impl Omissions {
                     self.add_events(events);
                 } else if let Some(state) = table.downcast_ref::<StateTable>() {
                     self.columns.extend(state.warning().into_iter().chain(state.numeric_warnings()));
+                    self.incomplete_wildcard = state.warning().or(self.incomplete_wildcard.take());
                 } else if let Some(view) = table.get_logical_plan() {
                     self.add_plan(&view);
                 }
@@ -139,6 +143,11 @@ impl Omissions {
     /// Returns the warnings about the properties that no event has yet.
     pub fn missing_warnings(&self) -> Vec<String> {
         self.missing.iter().map(|property| missing_warning(property)).collect()
+    }
+
+    /// Returns the description of the columns that a wildcard lacks, if it lacks any.
+    pub fn into_incomplete_wildcard(self) -> Option<String> {
+        self.incomplete_wildcard
     }
 
     /// Returns the warnings that are known before the plan runs. They lack the numbers of mistyped values.

@@ -1,11 +1,13 @@
-//! Warnings for queries whose result depends on a doubtful property type.
+//! Finds the uses of properties and cells whose column type is doubtful.
 //!
-//! A text column that holds numbers sorts `'900'` after `'12000'`. [`of_plan`] follows such columns of properties
-//! and cells through projections, aliases, joins, aggregates and views, and reports those that the query orders or
-//! compares by range. A cast to a number ends the trace. A float column that holds strings makes the versions `"1.10"`
-//! and `"1.1"` equal, so it is reported where the query tests or groups by equality. Declaring the property's type,
-//! also as `string`, ends the warning.
+//! A text column that holds numbers would sort `'900'` after `'12000'`, and a float column that holds strings would make
+//! the versions `"1.10"` and `"1.1"` equal. The plan is searched for such columns, through projections, aliases, joins,
+//! aggregates and views. A cast to a number ends the trace, and so does a declaration of the property's type.
+//!
+//! [`crate::assumed_types`] gives such a column the type that its uses need, and [`order`] sorts text by its numbers.
+//! [`of_plan`] reports the uses that remain, such as the order of a property that has only strings of digits.
 
+pub(crate) mod order;
 #[cfg(test)]
 mod tests;
 
@@ -86,7 +88,7 @@ impl TypeWarning {
                 );
                 (Comparison::Order, message)
             }
-            ColumnType::Float if !profile.kinds.within(Kinds(!Kinds::STRING.0)) => {
+            ColumnType::Float if entry.has_strings_as_floats() => {
                 let message = format!(
                     "property {name:?} has both numbers and strings, so it is a number and '1.10' equals '1.1'; run \
                      `{declare} string` to read it as text, or declare it as float"
@@ -101,6 +103,11 @@ impl TypeWarning {
 
     pub(crate) fn is_of_mixed_text(&self) -> bool {
         self.is_mixed && self.comparison == Comparison::Order
+    }
+
+    /// Returns the warning of a float column with strings that is read as text, which is then a mixed column.
+    pub(crate) fn as_text(&self) -> Option<Self> {
+        (self.comparison == Comparison::Equality).then(|| Self { comparison: Comparison::Order, ..self.clone() })
     }
 
     fn of_cell(column: &str) -> Self {
@@ -141,6 +148,10 @@ pub(crate) struct NumericUses {
     pub(crate) mixed: BTreeSet<String>,
     /// The same for the columns of cells.
     pub(crate) cells: BTreeSet<String>,
+    /// The float properties with strings among their values that it tests or groups by equality.
+    equated: BTreeSet<String>,
+    /// Those that it compares by range.
+    ranged: BTreeSet<String>,
 }
 
 impl NumericUses {
@@ -151,9 +162,14 @@ impl NumericUses {
         findings.numeric
     }
 
-    /// Returns whether a column with numbers among its values is used as one.
+    /// Returns whether a column with values of several types is used as another type than it has.
     pub(crate) fn has_mixed(&self) -> bool {
-        !self.mixed.is_empty() || !self.cells.is_empty()
+        !self.mixed.is_empty() || !self.cells.is_empty() || self.labels().next().is_some()
+    }
+
+    /// Iterates over the float properties with strings among their values that are used only to tell values apart.
+    pub(crate) fn labels(&self) -> impl Iterator<Item = &String> {
+        self.equated.difference(&self.ranged)
     }
 
     fn add(&mut self, warning: &TypeWarning, is_compared: bool) {
@@ -210,9 +226,13 @@ fn trace(plan: &LogicalPlan, findings: &mut Findings) -> Traced {
         return traced;
     }
     let of_text = |expr: &Expr| origin(expr, &traced).filter(|warning| warning.comparison == Comparison::Order);
+    let mut equated_properties = Vec::new();
     let mut warn = |comparison: Comparison, expr: &Expr| {
-        let warning = origin(expr, &traced).filter(|warning| warning.comparison == comparison);
-        findings.warnings.extend(warning.map(|warning| warning.message.to_string()));
+        let Some(warning) = origin(expr, &traced).filter(|warning| warning.comparison == comparison) else { return };
+        findings.warnings.insert(warning.message.to_string());
+        if comparison == Comparison::Equality {
+            equated_properties.push(warning.property.to_string());
+        }
     };
     let mut text_keys: Vec<TypeWarning> = Vec::new();
     if let LogicalPlan::Sort(sort) = plan {
@@ -239,12 +259,18 @@ fn trace(plan: &LogicalPlan, findings: &mut Findings) -> Traced {
             if compared.is_empty() {
                 text_keys.extend(ordered(expr).into_iter().filter_map(of_text));
             }
+            for warning in ranged(expr).into_iter().filter_map(|operand| origin(operand, &traced)) {
+                match warning.comparison {
+                    Comparison::Equality => drop(findings.numeric.ranged.insert(warning.property.to_string())),
+                    Comparison::Order if warning.is_mixed => findings.numeric.add(&warning, false),
+                    Comparison::Order => {}
+                }
+            }
             compared.into_iter().filter_map(of_text).for_each(|warning| findings.numeric.add(&warning, true));
-            let extremes = arguments(expr, &ORDERING).iter().filter(|argument| !matches!(argument, Expr::Cast(_)));
-            extremes.filter_map(of_text).for_each(|warning| findings.numeric.add(&warning, false));
             Ok(TreeNodeRecursion::Continue)
         })
     });
+    findings.numeric.equated.extend(equated_properties);
     findings.misordered.extend(text_keys.iter().map(|warning| warning.message.to_string()));
 
     let schema = plan.schema();
@@ -333,6 +359,19 @@ fn ordered(expr: &Expr) -> Vec<&Expr> {
     };
     operands.extend(arguments(expr, &ORDERING));
     operands
+}
+
+/// Returns the operands of a comparison by range, unless one of them is a constant that is not a number.
+fn ranged(expr: &Expr) -> Vec<&Expr> {
+    let is_word = |operand: &&Expr| {
+        let text = operand.as_literal().and_then(|constant| constant.try_as_str().flatten());
+        text.is_some_and(|text| text.parse::<f64>().is_err())
+    };
+    match expr {
+        Expr::BinaryExpr(_) | Expr::Between(_) => Some(ordered(expr)).filter(|all| !all.iter().any(is_word)),
+        _ => Some(arguments(expr, &ORDERING).iter().filter(|argument| !matches!(argument, Expr::Cast(_))).collect()),
+    }
+    .unwrap_or_default()
 }
 
 /// Returns the direct operands of `expr` that it tests or groups by equality.

@@ -23,6 +23,7 @@ mod describe;
 mod expression;
 pub(crate) mod expression_syntax;
 mod grouping;
+pub mod instants;
 pub(crate) mod kernel;
 mod keyed_table;
 mod long_constants;
@@ -88,6 +89,9 @@ pub async fn plan_with_parameters(
         Statement::Explain { describe_alias: DescribeAlias::Describe | DescribeAlias::Desc, statement, .. } => {
             (*statement, true)
         }
+        Statement::ExplainTable { table_name, .. } => {
+            (super::syntax::query(&format!("SELECT * FROM {table_name}"))?, true)
+        }
         other => (other, false),
     };
 
@@ -113,7 +117,8 @@ pub async fn plan_with_parameters(
     // A parameter without a declared type gets the type that its first use implies.
     let declared = (1..).zip(declared).filter_map(|(number, sql)| Some((format!("${number}"), SqlType::of((*sql)?))));
     let typer = Typer::new(&environment, session, declared.collect());
-    let rows = typer.relation(&untyped)?;
+    let mut rows = typer.relation(&untyped)?;
+    rows.plan = crate::type_warnings::order::by_numbers(rows.plan)?;
     if is_described { describe::plan(rows.plan.schema().fields(), &rows.types) } else { output::marked(rows) }
 }
 
@@ -121,6 +126,7 @@ pub async fn plan_with_parameters(
 #[derive(Debug)]
 struct Environment {
     zone: Zone,
+    has_zoned_times: bool,
 }
 
 impl Environment {
@@ -131,13 +137,14 @@ impl Environment {
             }
             _ => Zone::default(),
         };
-        Ok(Self { zone })
+        Ok(Self { zone, has_zoned_times: QuerySettings::has_zoned_times(session) })
     }
 }
 
 /// Assigns types to one statement. Its methods are spread over this layer's modules.
 struct Typer<'a> {
     zone: &'a Zone,
+    has_zoned_times: bool,
     functions: &'a dyn pending::Functions,
     /// The types of the parameters, as declared or as their first use implies.
     parameters: RefCell<HashMap<String, SqlType>>,
@@ -155,6 +162,7 @@ impl<'a> Typer<'a> {
     ) -> Self {
         Self {
             zone: &environment.zone,
+            has_zoned_times: environment.has_zoned_times,
             functions,
             parameters: RefCell::new(parameters),
             outer: RefCell::default(),
@@ -169,6 +177,6 @@ pub(crate) fn raised(error: galoo_pgtypes::Error) -> DataFusionError {
 }
 
 /// Creates an error with the SQLSTATE `code`.
-fn failure(code: &'static str, message: impl Into<String>) -> DataFusionError {
+pub(crate) fn failure(code: &'static str, message: impl Into<String>) -> DataFusionError {
     raised(galoo_pgtypes::Error::new(code, message))
 }

@@ -219,7 +219,12 @@ impl EventsTable {
         if assumed.is_empty() {
             return self;
         }
-        let layout = Layout::of(self.layout.catalog.with_types(&assumed), self.layout.indexed.clone());
+        let mut layout = Layout::of(self.layout.catalog.with_types(&assumed), self.layout.indexed.clone());
+        for (column, warning) in self.type_warnings() {
+            if property_name(column).and_then(|name| assumed.get(name)) == Some(&ColumnType::Text) {
+                layout.type_warnings.extend(warning.as_text().map(|warning| (column.clone(), warning)));
+            }
+        }
         Self { layout: Arc::new(layout), shown: None, assumed, ..self }
     }
 

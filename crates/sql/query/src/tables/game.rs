@@ -35,6 +35,7 @@ use crate::{
     EventsTable, ReadSnapshot, RollupTable, StateTable,
     assumed_types::{self, AssumedTypes, Purpose},
     external,
+    semantics::instants,
     tables::{
         events::Layouts,
         leaderboards::LeaderboardsTable,
@@ -99,6 +100,7 @@ impl GameTables {
         let session = self.session.clone();
         let game = self.game.clone();
         let time_zone = self.snapshot.time_zone.clone();
+        let has_zoned_times = self.snapshot.has_zoned_times;
         let prefixes = Arc::new(crate::analytics::analysis::EntityPrefixes(self.entity_prefixes()));
         let partitions = self.partitions.max(2);
         let tables = Arc::new(self);
@@ -110,6 +112,7 @@ impl GameTables {
         let options = state.config_mut().options_mut();
         options.execution.target_partitions = options.execution.target_partitions.min(partitions);
         options.set("galoo.time_zone", &time_zone)?;
+        options.set("galoo.has_zoned_times", if has_zoned_times { "true" } else { "false" })?;
         Ok(context)
     }
 
@@ -137,7 +140,8 @@ impl GameTables {
                 schema.fields().iter().map(|field| field.name()).filter(|name| *name != "seq" && *name != TIE_KEY);
             plan = plan.project(others.map(ident).chain([ident(TIE_KEY).alias("seq")]))?;
         }
-        Ok(Arc::new(ViewTable::new(plan.build()?, None)))
+        let instants: &[&str] = if self.snapshot.has_zoned_times { &["event_time", "ingest_time"] } else { &[] };
+        Ok(Arc::new(ViewTable::new(instants::with_instants(plan.build()?, instants)?, None)))
     }
 
     /// Plans a view over the same snapshot.
@@ -150,6 +154,7 @@ impl GameTables {
         let assumed = if has_types { self.assumed.clone() } else { AssumedTypes::default() };
         let orders_ties = view.is_metric && view.name == "sessions";
         let mut tables = Self { depth: self.depth + 1, assumed, orders_ties, ..self.clone() };
+        tables.snapshot.has_zoned_times = view.has_zoned_times && !view.is_metric;
         if view.is_metric {
             // The days of the game metrics are UTC days in every session.
             tables.snapshot.time_zone.clear();
@@ -165,6 +170,8 @@ impl GameTables {
             DataFusionError::Context(..) if self.depth > 0 => error,
             _ => error.context(format!("view {:?}", view.name)),
         })?;
+        let shows_instants = view.is_metric && view.has_zoned_times && self.snapshot.has_zoned_times;
+        let plan = if shows_instants { instants::with_instants(plan, &crate::metrics::INSTANTS)? } else { plan };
         Ok(Arc::new(ViewTable::new(plan, Some(view.query.clone()))))
     }
 
@@ -228,14 +235,14 @@ impl GameTables {
             return lookups.table(name).await;
         }
         if let Some((rollup, tier)) = self.find_tier(name)? {
-            let is_metric =
-                shards[0].rollup(rollup.newest.id).map_err(external)?.is_some_and(|stored| stored.is_metric);
-            let prefixes = if is_metric { self.entity_prefixes() } else { Vec::new() };
+            let stored = shards[0].rollup(rollup.newest.id).map_err(external)?.unwrap_or_default();
+            let prefixes = if stored.is_metric { self.entity_prefixes() } else { Vec::new() };
             let catalog = || self.layouts.catalog(&shards);
             let (rollup, drift) =
                 Drift::with_entities(&shards, rollup, catalog, Some(prefixes.as_slice())).map_err(external)?;
             let table = RollupTable::new(shards, rollup, tier, self.cache.clone()).with_drift(drift);
-            let table = table.without_entities(prefixes);
+            let mut table = table.without_entities(prefixes);
+            table.instants = stored.zoned_columns.into();
             return Ok(Some(Arc::new(if as_of.is_some() { table.mark_historical() } else { table })));
         }
         match self.find_view(name) {

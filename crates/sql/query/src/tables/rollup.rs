@@ -59,6 +59,8 @@ const BATCH_SKETCHES: usize = 128;
 /// One tier of a rollup in one read snapshot.
 #[derive(Clone)]
 pub struct RollupTable {
+    /// The names of the columns whose times are `timestamptz`.
+    pub(crate) instants: Arc<[String]>,
     views: Arc<[View]>,
     /// The rollup and its earlier versions, which may hold buckets that the newest version lacks.
     rollup: RollupVersions,
@@ -131,6 +133,7 @@ impl RollupTable {
             views,
             rollup,
             drift: Arc::default(),
+            instants: Arc::default(),
             tier,
             cache,
             schema,

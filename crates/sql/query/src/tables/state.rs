@@ -419,6 +419,7 @@ fn values<'a>(column: &StateColumn, values: impl Iterator<Item = Option<&'a Valu
         ValueKind::Int => {
             let value = |kind: Option<&Kind>| match kind {
                 Some(Kind::Int(value)) => Some(*value),
+                Some(Kind::Float(value)) => galoo_proto::state::exact_integer(*value),
                 Some(Kind::String(text)) => Property::String(text.as_str().into()).as_int(),
                 _ => None,
             };

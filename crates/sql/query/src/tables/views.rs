@@ -185,7 +185,8 @@ pub async fn plan(context: &SessionContext, new: &NewView) -> Result<ViewDefinit
         let alias = if name.contains('.') { "renamed_columns" } else { name.as_str() };
         format!("SELECT * FROM ({text}) AS {alias} ({})", names.join(", "))
     };
-    Ok(ViewDefinition { name: name.clone(), query: query_text, reads, is_metric: false })
+    let has_zoned_times = crate::QuerySettings::has_zoned_times(&context.state());
+    Ok(ViewDefinition { name: name.clone(), query: query_text, reads, is_metric: false, has_zoned_times })
 }
 
 /// Rejects the replacement of the view `name` if a direct or indirect dependent view would no longer plan. `context`

@@ -89,7 +89,7 @@ impl Requirements {
                 ("alter_user", Need::Login)
             }
             (UserChange::Alter(..), _) => ("alter_user", Need::Operate),
-            (UserChange::Create(..), _) => ("create_user", Need::Operate),
+            (UserChange::Create(..) | UserChange::CreateOperator(..), _) => ("create_user", Need::Operate),
             (UserChange::Drop { .. }, _) => ("drop_user", Need::Operate),
             (UserChange::Grant(..), _) => ("grant", Need::Operate),
             (UserChange::Revoke(..), _) => ("revoke", Need::Operate),
@@ -263,6 +263,8 @@ async fn execute(
     let warn = |warnings: Vec<String>| settings.lock().unwrap_or_else(PoisonError::into_inner).writes().warn(warnings);
     match kind {
         Kind::Define(refusal) => {
+            let zone = settings.lock().unwrap_or_else(PoisonError::into_inner).time_zone();
+            galoo_query::rollup::define::zones::check(text, &zone).map_err(crate::backend::define_error)?;
             let defined = shared.backend.define(&identity.database, text).await?.ok_or_else(|| refusal.clone())?;
             warn(defined.warnings);
             Ok(defined.tag.to_owned())

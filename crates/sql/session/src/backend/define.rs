@@ -71,7 +71,7 @@ impl NodeSql {
     ) -> Result<&'static str, SqlError> {
         match statement {
             Statement::Create { rollup, if_not_exists } => {
-                let planned = self.plan_rollup(game, &rollup, warnings).await?;
+                let planned = self.plan_rollup(game, &rollup, false, warnings).await?;
                 let created = self.node.catalog().create_rollup(game, planned).await;
                 passed(created, |error| if_not_exists && matches!(error, NodeError::RollupExists(_)))?;
                 Ok("CREATE ROLLUP")
@@ -104,7 +104,9 @@ impl NodeSql {
             return Err(SqlError::new(sqlstate::WRONG_OBJECT_TYPE, message)
                 .with_hint("define your own rollup with CREATE ROLLUP"));
         }
-        let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
+        let snapshot =
+            ReadSnapshot { has_zoned_times: rollup.has_zoned_times, ..self.read_snapshot(game, None).await? };
+        let context = self.context_of(game, snapshot)?;
         let more = define::extend(&context, rollup, added).await.map_err(define_error)?;
         warnings.extend(assumed_types::warnings(&context.state()));
         self.check_views(game, rollup, &more)?;
@@ -128,11 +130,19 @@ impl NodeSql {
         Ok(())
     }
 
-    async fn plan_rollup(&self, game: &str, new: &NewRollup, warnings: &mut Warnings) -> Result<Rollup, SqlError> {
-        let context = self.context_of(game, self.read_snapshot(game, None).await?)?;
+    async fn plan_rollup(
+        &self,
+        game: &str,
+        new: &NewRollup,
+        is_metric: bool,
+        warnings: &mut Warnings,
+    ) -> Result<Rollup, SqlError> {
+        let mut snapshot = self.read_snapshot(game, None).await?;
+        snapshot.has_zoned_times &= !is_metric;
+        let context = self.context_of(game, snapshot)?;
         let rollup = define::plan(&context, new).await.map_err(define_error)?;
         warnings.extend(assumed_types::warnings(&context.state()));
-        Ok(rollup)
+        Ok(Rollup { is_metric, ..rollup })
     }
 
     async fn define_view(
@@ -176,11 +186,14 @@ impl NodeSql {
     ) -> Result<(), SqlError> {
         let snapshot = self.read_snapshot(game, None).await?;
         let new = NewView { query: crate::plain_form(new.query), ..new };
-        let context = self.context_of(game, snapshot.clone())?;
+        // The SQL of the game metrics computes with `timestamp`, and only their results become `timestamptz`.
+        let has_zoned_times = snapshot.has_zoned_times;
+        let context =
+            self.context_of(game, ReadSnapshot { has_zoned_times: has_zoned_times && !is_metric, ..snapshot.clone() })?;
         let view = views::plan(&context, &new).await.map_err(define_error)?;
         warnings.extend(assumed_types::warnings(&context.state()));
         drop(context);
-        let view = ViewDefinition { is_metric, ..view };
+        let view = ViewDefinition { is_metric, has_zoned_times, ..view };
         if replace {
             self.check_readers(game, snapshot, &view).await?;
         }

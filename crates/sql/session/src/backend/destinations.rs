@@ -55,7 +55,7 @@ pub fn open(target: &str, root: &DiskPath) -> Result<ExportDir, SqlError> {
         let hint = format!("specify a subdirectory of {}", root.display());
         invalid("the path is not inside the export directory").with_hint(hint)
     })?;
-    let (store, root) = galoo_objects::local(root).map_err(failed)?;
+    let (store, root) = galoo_objects::local(root, galoo_objects::Readers::Umask).map_err(failed)?;
     let uri = format!("file://{}/{inside}", root.display());
     Ok(ExportDir { store, path: inside, uri })
 }

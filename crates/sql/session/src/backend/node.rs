@@ -179,7 +179,7 @@ impl NodeSql {
         let definitions = Definitions::of(&self.node, game);
         let snapshot = self.scoped_snapshot(game, as_of_ms, &SnapshotScope::current(), &definitions).await?;
         Ok(ReadSnapshot {
-            lookups: VisibleTables::default().lookups(&self.node.catalog().lookup_tables(game).into()),
+            lookups: VisibleTables::default().lookups(&self.node.catalog().lookup_tables(game).into(), as_of_ms),
             ..snapshot
         })
     }
@@ -215,6 +215,7 @@ impl NodeSql {
             lookups: None,
             as_of,
             time_zone: String::new(),
+            has_zoned_times: super::has_zoned_times(node),
         })
     }
 
@@ -242,10 +243,13 @@ impl NodeSql {
         let request = |subject, change| ChangeAccessRequest { subject: Some(subject), change: Some(change) };
         let changed = match change {
             UserChange::Create(name, password) => {
-                self.node.catalog().set_user(&name, &password.verifier(), Some(false)).await
+                self.node.catalog().set_user(&name, &password.verifier(), Some(false), false).await
+            }
+            UserChange::CreateOperator(name, password) => {
+                self.node.catalog().set_user(&name, &password.verifier(), Some(false), true).await
             }
             UserChange::Alter(name, password) => {
-                self.node.catalog().set_user(&name, &password.verifier(), Some(true)).await
+                self.node.catalog().set_user(&name, &password.verifier(), Some(true), false).await
             }
             UserChange::Drop { name, if_exists } => match self.node.catalog().drop_user(&name).await {
                 Err(NodeError::UnknownUser(_)) if if_exists => Ok(()),
@@ -255,7 +259,15 @@ impl NodeSql {
                 self.node.access().change_access(request(to, Change::Grant(grant))).await.map(drop)
             }
             UserChange::Revoke(from, grant) => {
-                self.node.access().change_access(request(from, Change::Revoke(grant))).await.map(drop)
+                let before = self.node.access().list_access().await.map_err(|error| sql_error(&error))?;
+                let had = before
+                    .iter()
+                    .any(|record| record.subject.as_ref() == Some(&from) && record.grants.contains(&grant));
+                let absent =
+                    NodeError::ObjectMissing(format!("{from} has no grant of {grant}; galoo.grants lists the grants"));
+                // A mistyped target must not look like a revocation.
+                let revoked = self.node.access().change_access(request(from, Change::Revoke(grant))).await;
+                revoked.and_then(|_| if had { Ok(()) } else { Err(absent) })
             }
         };
         changed.map_err(|error| sql_error(&error))
@@ -281,9 +293,10 @@ impl NodeSql {
             }
             definitions = committed.edited(&request.tables.edits)?;
             snapshot = self.scoped_snapshot(game, request.as_of_ms, &request.scope, &definitions).await?;
-            snapshot.lookups = request.tables.lookups(&lookups);
+            snapshot.lookups = request.tables.lookups(&lookups, request.as_of_ms);
         }
         snapshot.time_zone.clone_from(&request.time_zone);
+        snapshot.has_zoned_times = super::has_zoned_times(&self.node) && !request.has_plain_times;
         let shards = snapshot.shards.clone();
         let is_past = snapshot.as_of.is_some();
 

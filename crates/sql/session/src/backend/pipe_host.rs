@@ -161,7 +161,7 @@ fn check_functions(plan: &LogicalPlan) -> Result<(), SqlError> {
 
 async fn select(shared: &Shared, identity: &Identity, sql: &str, limits: QueryLimits) -> Result<QueryRows, SqlError> {
     let parsed = parse_select(sql)?.of_alert(Purpose::Stored);
-    let mut settings = Settings::default();
+    let mut settings = Settings::of_stored_sql(limits.has_zoned_times);
     settings.set(Scope::Session, MAX_STALENESS, &limits.max_staleness.as_millis().to_string())?;
     let planned = plan::plan(shared, identity, &Arc::new(Mutex::new(settings)), &parsed, true).await?;
     check_functions(&planned.plan)?;

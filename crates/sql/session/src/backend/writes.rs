@@ -150,7 +150,8 @@ impl NodeSql {
         };
         Ok(Producer {
             game: id,
-            next: BatchId { producer_id, registered_at, ..BatchId::default() },
+            // As a column's type does, a declared type converts the value: 2.10 for a text is "2.10".
+            next: BatchId { producer_id, registered_at, is_untyped: true, ..BatchId::default() },
             registered: started,
         })
     }

@@ -31,6 +31,8 @@ pub(super) struct Listed {
     pub(super) schema: String,
     pub(super) name: String,
     pub(super) provider: Arc<dyn TableProvider>,
+    /// The columns, with the types that a query sees.
+    pub(super) columns: datafusion::arrow::datatypes::SchemaRef,
 }
 
 /// The kind of constraint that an index enforces, if any.

@@ -99,7 +99,7 @@ impl Objects {
                 objects.names.insert(index_oid, (table.schema.clone(), index.name.clone()));
                 indexes.insert(index_oid, index);
             }
-            let columns = table.provider.schema();
+            let columns = table.columns;
             objects.tables.insert(oid, Table { schema: table.schema, name: table.name, namespace, columns, indexes });
         }
         Ok(objects)

@@ -47,7 +47,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::{
     Shared, SqlError,
-    columns::{Columns, conform, portable_type},
+    columns::{Columns, conform, portable_type, zoned_type},
     plan::{self, Parsed, Planned},
     session::{Identity, Settings},
     statement::{Offsets, single},
@@ -332,6 +332,9 @@ impl ExportJob<'_> {
         piece.as_of = as_of.map(str::to_owned);
         let parsed = plan::parse(&piece)?;
         let planned = plan::plan(self.shared, self.identity, self.settings, &parsed, true).await?;
+        if over.is_none() {
+            planned.check_complete()?;
+        }
         Ok((parsed, planned))
     }
 
@@ -422,7 +425,8 @@ impl ExportJob<'_> {
         let Some(first) = first else { return Ok(()) };
         let stored = |(field, described): (&FieldRef, &FieldRef)| {
             let is_text = self.manifest.format.needs_text(described);
-            let kind = if is_text { DataType::Utf8 } else { portable_type(field.data_type()) };
+            let kind = zoned_type(&field.as_ref().clone().with_metadata(described.metadata().clone()));
+            let kind = if is_text { DataType::Utf8 } else { portable_type(&kind) };
             field.as_ref().clone().with_name(described.name()).with_data_type(kind)
         };
         let fields: Vec<Field> = first.schema().fields().iter().zip(&self.fields).map(stored).collect();

@@ -10,7 +10,7 @@ use galoo_proto::{
 use super::{Action, IfExists, IngestChange, Setting};
 use crate::{
     SqlError,
-    pipes::options::{Options, duration_ms, string},
+    pipes::options::{Options, retention_ms, string},
     statement::{Keywords, RawStatement, syntax_error},
     write::tokens::{self, Tokens},
 };
@@ -248,8 +248,8 @@ fn settings(mut options: Options) -> Result<Vec<Setting>, SqlError> {
         options.parsed("on_unknown_type", ACTIONS, action)?.map(Setting::OnUnknownType),
         options.parsed("on_bad_time", ACTIONS, action)?.map(Setting::OnBadTime),
         options.parsed("earliest_time", TIME, |text| bound(text, time_ms))?.map(Setting::TimeMinMs),
-        options.parsed("max_past", DURATION, |text| bound(text, duration_ms))?.map(Setting::PastMsMax),
-        options.parsed("max_future", DURATION, |text| bound(text, duration_ms))?.map(Setting::FutureMsMax),
+        options.parsed("max_past", DURATION, |text| bound(text, retention_ms))?.map(Setting::PastMsMax),
+        options.parsed("max_future", DURATION, |text| bound(text, retention_ms))?.map(Setting::FutureMsMax),
         options.parsed("geoip", "on or off", switch)?.map(Setting::GeoIp),
     ];
     options.finish().map(|()| settings.into_iter().flatten().collect())
@@ -276,7 +276,12 @@ mod tests {
         };
         let allowed = [r#""a\"b""#, "true", "7"].map(str::to_owned).to_vec();
         let properties = vec![price, PropertySchema { name: "min".to_owned(), allowed, ..PropertySchema::default() }];
-        let declared = EventType { name: "a.B".to_owned(), properties, action: ViolationAction::Reject.into() };
+        let declared = EventType {
+            name: "a.B".to_owned(),
+            properties,
+            action: ViolationAction::Reject.into(),
+            ..EventType::default()
+        };
         assert_eq!(
             parsed(
                 r#"CREATE OR REPLACE EVENT TYPE 'a.B' ("Price" double precision NOT NULL MIN -1 MAX .5,

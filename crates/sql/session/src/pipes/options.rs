@@ -29,6 +29,11 @@ pub(crate) fn duration_ms(text: &str) -> Option<u64> {
     })
 }
 
+/// Like [`duration_ms`] for the time that data is kept, which [cannot be in `m`](duration::refuse_ambiguous_unit).
+pub(crate) fn retention_ms(text: &str) -> Option<u64> {
+    duration::refuse_ambiguous_unit(text).ok().and_then(|()| duration_ms(text))
+}
+
 /// Returns the error for a value that is not what `name` takes.
 pub(crate) fn invalid(name: &str, expected: &str) -> SqlError {
     SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, format!("invalid value for {name}: expected {expected}"))

@@ -5,7 +5,6 @@
 use datafusion::sql::sqlparser::tokenizer::Token;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
-    changes::RETENTION_MS_DEFAULT,
     pipes::{
         Alert, ChangeFeed, CleanupPolicy, Files, MappingOption, PipeKind, Sink, Source, TopicSettings, Webhook,
         files::Format, pipe::Definition, sink::Destination, webhook::BodyFormat,
@@ -15,7 +14,7 @@ use galoo_proto::{
 
 use super::{
     Action, PipeChange,
-    options::{Options, duration_ms, invalid, string},
+    options::{Options, duration_ms, invalid, retention_ms, string},
 };
 use crate::{
     SqlError,
@@ -29,7 +28,7 @@ const MAPPING: [&str; 8] =
 /// The interval of an alert without `EVERY`: one minute.
 const EVERY_MS_DEFAULT: u64 = 60_000;
 /// The description of a valid duration in errors.
-pub(super) const DURATION: &str = "a positive duration such as '30 seconds' or '7 days', without months or years";
+pub(super) const DURATION: &str = "a positive duration such as '30 seconds', '6min' or '180d', without months or years";
 
 impl PipeChange {
     /// Parses a statement about a topic or a pipe. Returns `None` for any other statement.
@@ -128,9 +127,9 @@ fn alter_family(mut rest: Tokens<'_>) -> Result<PipeChange, SqlError> {
     rest.advance(2);
     let name = family_name(rest)?;
     let retention_ms = if rest.eat("track changes") {
-        timing(rest, "for", positive_duration_ms)?.unwrap_or(RETENTION_MS_DEFAULT)
+        timing(rest, "for", positive_retention_ms)?
     } else if rest.eat("untrack changes") {
-        0
+        Some(0)
     } else {
         return Err(expected("TRACK CHANGES or UNTRACK CHANGES"));
     };
@@ -165,9 +164,14 @@ pub(super) fn positive_duration_ms(text: &str) -> Option<u64> {
     duration_ms(text).filter(|ms| *ms > 0)
 }
 
+fn positive_retention_ms(text: &str) -> Option<u64> {
+    retention_ms(text).filter(|ms| *ms > 0)
+}
+
 fn topic_settings(mut options: Options) -> Result<TopicSettings, SqlError> {
-    let retention = |text: &str| if matches!(text, "forever" | "never") { Some(0) } else { positive_duration_ms(text) };
-    let time = |text: &str| if text == "0" { Some(0) } else { duration_ms(text) };
+    let retention =
+        |text: &str| if matches!(text, "forever" | "never") { Some(0) } else { positive_retention_ms(text) };
+    let time = |text: &str| if text == "0" { Some(0) } else { retention_ms(text) };
     let policy = |text: &str| CleanupPolicy::parse(text).map(i32::from);
     let settings = TopicSettings {
         partitions: options.integer("partitions", 1)?,
@@ -301,7 +305,15 @@ fn alert(rest: &mut Tokens<'_>) -> Result<Alert, SqlError> {
     let common = webhook(url, &mut options)?;
     let webhook = Some(Webhook { resolved_body: template(&mut options, "resolved_body")?, ..common });
     let max_staleness_ms = options.parsed("max_staleness", DURATION, duration_ms)?.unwrap_or(0);
-    options.finish().map(|()| Alert { query, every_ms, hold_ms, recover_ms, webhook, max_staleness_ms })
+    options.finish().map(|()| Alert {
+        query,
+        every_ms,
+        hold_ms,
+        recover_ms,
+        webhook,
+        max_staleness_ms,
+        ..Alert::default()
+    })
 }
 
 #[cfg(test)]
@@ -347,9 +359,14 @@ mod tests {
             ("ALTER SINK s PAUSE", "s", false, Action::SetPaused(PipeKind::Sink, true)),
             ("ALTER ALERT IF EXISTS s RESUME", "s", true, Action::SetPaused(PipeKind::Alert, false)),
             ("DROP SOURCE s", "s", false, Action::Drop(PipeKind::Source)),
-            ("ALTER FAMILY Bag TRACK CHANGES", "bag", false, Action::TrackFamily(86_400_000)),
-            ("alter family 'A b' track changes for interval '2 hours'", "A b", false, Action::TrackFamily(7_200_000)),
-            ("ALTER FAMILY bag UNTRACK CHANGES", "bag", false, Action::TrackFamily(0)),
+            ("ALTER FAMILY Bag TRACK CHANGES", "bag", false, Action::TrackFamily(None)),
+            (
+                "alter family 'A b' track changes for interval '2 hours'",
+                "A b",
+                false,
+                Action::TrackFamily(Some(7_200_000)),
+            ),
+            ("ALTER FAMILY bag UNTRACK CHANGES", "bag", false, Action::TrackFamily(Some(0))),
         ] {
             assert_eq!(change(sql), Ok(PipeChange { name: name.to_owned(), is_conditional, action }), "{sql}");
         }
@@ -402,6 +419,7 @@ mod tests {
                 hold_ms: 300_000,
                 recover_ms: 2_000,
                 max_staleness_ms: 3_000,
+                has_zoned_times: false,
                 webhook: Some(hook("k"))
             })
         );

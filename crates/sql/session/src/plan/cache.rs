@@ -34,8 +34,8 @@ struct CachedPlan {
     /// The columns of a table of player state depend on the statement.
     statement: Arc<Statement>,
     tables: Vec<(TableReference, SchemaRef)>,
-    /// The time zone in which the constants were read.
-    time_zone: Option<String>,
+    /// The time zone in which the constants were read, and whether event times had a zone.
+    time_zone: Option<(String, bool)>,
 }
 
 impl PlanCache {
@@ -75,8 +75,9 @@ impl PlanCache {
     }
 }
 
-fn time_zone(session: &SessionState) -> Option<String> {
-    Some(session.config_options().extensions.get::<galoo_query::QuerySettings>()?.time_zone.clone())
+fn time_zone(session: &SessionState) -> Option<(String, bool)> {
+    let settings = session.config_options().extensions.get::<galoo_query::QuerySettings>()?;
+    Some((settings.time_zone.clone(), settings.has_zoned_times))
 }
 
 /// Resolves a base table. Returns `None` for a view, because its definition is inlined into the plan.

@@ -34,6 +34,7 @@ pub(crate) struct QueryKey {
     pub(crate) text: String,
     pub(crate) rewrites: bool,
     pub(crate) time_zone: galoo_pgtypes::Zone,
+    pub(crate) has_plain_times: bool,
     /// `None` if the query needs a new snapshot.
     pub(crate) staleness: Option<galoo_node::Staleness>,
 }
@@ -225,6 +226,7 @@ mod tests {
             text: text.to_owned(),
             rewrites: true,
             time_zone: Default::default(),
+            has_plain_times: false,
             staleness: None,
         }
     }

@@ -103,6 +103,7 @@ impl Parsed {
             text: self.text.clone(),
             rewrites: settings.rewrites(),
             time_zone: settings.time_zone(),
+            has_plain_times: settings.has_plain_times,
             staleness: Some(settings.staleness()).filter(|staleness| !staleness.age_max.is_zero()),
         })
     }

@@ -120,10 +120,15 @@ async fn authorize_and_plan(
     };
 
     // The game's tables are missing from a context that hides them. Report the denial instead.
-    plan_visible(shared, identity, settings, parsed, runs, hides_game).await.map_err(|error| match denial {
+    let planned = plan_visible(shared, identity, settings, parsed, runs, hides_game).await;
+    let planned = planned.map_err(|error| match denial {
         Some(denial) if error.code == sqlstate::UNDEFINED_TABLE || error.message.contains(VERIFY_ROLLUP) => denial,
         _ => error,
-    })
+    })?;
+    if parsed.copy.is_some() {
+        planned.check_complete()?;
+    }
+    Ok(planned)
 }
 
 /// Plans a query over the tables that the client may see.
@@ -186,7 +191,9 @@ async fn plan_visible(
     let context = if identity.is_game {
         let as_of_ms = parsed.as_of.as_deref().map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
         let access = Some(identity.access.clone());
-        let request = SessionRequest { scope, as_of_ms, reads_tables, time_zone, tables, access, hides_game };
+        let has_plain_times = lock(settings).has_plain_times;
+        let request =
+            SessionRequest { scope, as_of_ms, reads_tables, time_zone, has_plain_times, tables, access, hides_game };
         shared.backend.context(&identity.database, request).await?
     } else {
         empty_context(&identity.database)?
@@ -206,7 +213,13 @@ async fn plan_visible(
         (parsed.purpose.filter(|purpose| *purpose != Purpose::Query), &parsed.written)
     {
         let session = context.state();
-        let _plan = assumed_types::plan(&session, written, purpose).await;
+        match assumed_types::plan(&session, written, purpose).await.map_err(SqlError::from) {
+            // Only the search knows the likely name of a misspelled property.
+            Err(error) if purpose == Purpose::NewQuery && error.code == sqlstate::UNDEFINED_COLUMN => {
+                return Err(error);
+            }
+            _ => {}
+        }
     }
 
     // If both forms of a catalog query fail, the error of the written form is the one that matches the client's text.

@@ -40,6 +40,12 @@ impl Planned {
         type_warnings::misordered(&self.plan).map_or(Ok(()), |cause| Err(refusal(cause)))
     }
 
+    /// Fails if a wildcard lacks columns. A copy of the rows would look complete.
+    pub(crate) fn check_complete(&self) -> Result<(), SqlError> {
+        let omitted = Omissions::of(&self.session, &self.plan).and_then(Omissions::into_incomplete_wildcard);
+        omitted.map_or(Ok(()), |message| Err(SqlError::new(sqlstate::TOO_MANY_COLUMNS, message)))
+    }
+
     /// Returns the warnings about the properties in the query that no event has yet.
     pub(crate) fn missing_properties(&self) -> Vec<String> {
         Omissions::of(&self.session, &self.plan).map(|omissions| omissions.missing_warnings()).unwrap_or_default()

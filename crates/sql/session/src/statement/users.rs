@@ -36,6 +36,8 @@ impl Password {
 pub enum UserChange {
     /// Creates a user, who must not exist yet.
     Create(String, Password),
+    /// Like [`Self::Create`], with the operator role.
+    CreateOperator(String, Password),
     /// Changes the password of an existing user.
     Alter(String, Password),
     /// Drops a user.
@@ -55,6 +57,7 @@ impl fmt::Display for UserChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verb, name) = match self {
             Self::Create(name, _) => ("CREATE", name),
+            Self::CreateOperator(name, _) => return write!(f, "CREATE USER {name:?} SUPERUSER"),
             Self::Alter(name, _) => ("ALTER", name),
             Self::Drop { name, .. } => ("DROP", name),
             Self::Grant(subject, grant) => return write!(f, "GRANT {grant} TO {subject}"),
@@ -68,7 +71,7 @@ impl UserChange {
     /// Returns the command tag.
     pub fn tag(&self) -> &'static str {
         match self {
-            Self::Create(..) => "CREATE ROLE",
+            Self::Create(..) | Self::CreateOperator(..) => "CREATE ROLE",
             Self::Alter(..) => "ALTER ROLE",
             Self::Drop { .. } => "DROP ROLE",
             Self::Grant(..) => "GRANT",
@@ -112,7 +115,8 @@ impl UserChange {
         }
         // Ignore options without effect: every user may log in, and passwords are always hashed.
         let is_idle = |token: &&Token| ["with", "login", "encrypted"].iter().any(|word| is_word(token, word));
-        let options: Vec<_> = options.iter().filter(|token| !is_idle(token)).collect();
+        let mut options: Vec<_> = options.iter().filter(|token| !is_idle(token)).collect();
+        let is_operator = verb == "create" && options.extract_if(.., |token| is_word(token, "superuser")).count() > 0;
         let password = match options.as_slice() {
             [word, text @ (Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_))]
                 if is_word(word, "password") && !text_of(text).is_empty() =>
@@ -121,11 +125,16 @@ impl UserChange {
             }
             [] => return Err(syntax_error("a user needs a password: PASSWORD 'text'")),
             _ => {
-                let message = "the only supported user option is PASSWORD with a non-empty string";
+                let message =
+                    "the only supported user options are PASSWORD with a non-empty string, and SUPERUSER in CREATE";
                 return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
             }
         };
-        Ok(if verb == "create" { Self::Create(name, password) } else { Self::Alter(name, password) })
+        Ok(match verb {
+            "create" if is_operator => Self::CreateOperator(name, password),
+            "create" => Self::Create(name, password),
+            _ => Self::Alter(name, password),
+        })
     }
 }
 
@@ -150,6 +159,8 @@ mod tests {
         let secret = || Password("secret".to_owned());
         let created = change("CREATE USER Ann PASSWORD 'secret'");
         assert_eq!(created, Ok(UserChange::Create("ann".to_owned(), secret())));
+        let operator = change("CREATE USER ann WITH SUPERUSER PASSWORD 'secret'");
+        assert_eq!(operator, Ok(UserChange::CreateOperator("ann".to_owned(), secret())));
         let altered = change("alter role \"Ann B\" with login encrypted password 'secret'");
         assert_eq!(altered, Ok(UserChange::Alter("Ann B".to_owned(), secret())));
         let dropped = |if_exists| Ok(UserChange::Drop { name: "ann".to_owned(), if_exists });
@@ -172,7 +183,7 @@ mod tests {
             ("create user ann password secret", "0A000"),
             ("create user ann password ''", "0A000"),
             ("create user ann password 'secret' as of '-1 hour'", "42601"),
-            ("create user ann superuser password 'secret'", "0A000"),
+            ("alter user ann superuser password 'secret'", "0A000"),
             ("alter user ann password null", "0A000"),
             ("drop user ann, bob", "42601"),
             ("create user \"\" password 'secret'", "42602"),

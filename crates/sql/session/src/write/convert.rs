@@ -71,6 +71,9 @@ pub(super) fn type_of(field: &Field) -> Result<Type, SqlError> {
         (Some("json"), text) if text.is_string() => Ok(Type::Json),
         (Some("jsonb"), text) if text.is_string() => Ok(Type::Jsonb),
         (_, DataType::Null) => Ok(Type::Text),
+        (Some(_), _) if arrow::type_of(&crate::columns::zoned_type(field)) != arrow::type_of(field.data_type()) => {
+            type_of(&Field::new("", crate::columns::zoned_type(field), true))
+        }
         (_, other) => arrow::type_of(other).ok_or_else(|| unsupported(&format!("storing a value of type {other}"))),
     }
 }

@@ -1,16 +1,18 @@
 //! Judges the header and the first rows of a `COPY events` by the rules of `galoo import`.
 //!
-//! `COPY` reads its data as PostgreSQL does. A file that an import would read in another way is refused if its events
-//! would be wrong, and otherwise gets a warning.
+//! `COPY` splits its data into fields as PostgreSQL does. Numbers and booleans are then read by the importer's code.
+
+use std::collections::BTreeMap;
 
 use galoo_import::{
     fields::Role,
-    format::Sampled,
-    names::{is_time_column, role_of},
+    format::{Cell, Column, trimmed},
+    names::role_of,
 };
-use galoo_pgtypes::sqlstate;
+use galoo_pgtypes::{Type, Value, sqlstate};
 
 use super::{
+    convert::Datum,
     events::{DEFAULT_COLUMNS, EventColumns},
     records::malformed,
 };
@@ -42,37 +44,48 @@ pub(super) fn names_columns(header: &[String]) -> Result<bool, SqlError> {
     Ok(false)
 }
 
-/// Fails if a row has a time under another name than `event_time`. Its event would get the statement's time.
-pub(super) fn check_untimed(header: &[String], row: &Row) -> Result<(), SqlError> {
-    let mut cells = header.iter().zip(row);
-    match cells.find(|(name, cell)| cell.as_deref().is_some_and(|cell| is_time_column(name, cell.trim()))) {
-        Some((name, _)) => {
-            Err(malformed(format!("the header has the time column \"{name}\", but no event_time")).with_hint(HINT))
-        }
-        None => Ok(()),
-    }
+/// The readers of the properties whose cells are numbers or booleans, by the position of their columns.
+#[derive(Default)]
+pub(super) struct Readers(BTreeMap<usize, Column>);
+
+fn ambiguous(message: String) -> SqlError {
+    SqlError::new(sqlstate::INVALID_TEXT_REPRESENTATION, message).with_hint("that is an option of galoo import")
 }
 
-/// Decides how to read the properties that have no type yet, from the first `rows`. Returns warnings.
-pub(super) fn choose_types(columns: &mut EventColumns, rows: &[(usize, Row)]) -> Vec<SqlError> {
-    let mut warnings = Vec::new();
-    for (position, name) in columns.untyped() {
-        let cells: Vec<&str> = rows.iter().filter_map(|(_, row)| row[position].as_deref()).collect();
-        let is_string = |cell: &&str| !matches!(*cell, "true" | "false") && cell.parse::<serde_json::Number>().is_err();
-        let message = match Sampled::of(&name, &cells) {
-            // `123` beside `007` is a code too.
-            Sampled::Text if cells.iter().any(is_string) => {
+impl Readers {
+    /// Decides how to read each property, from the first `rows`.
+    pub(super) fn choose(columns: &mut EventColumns, rows: &[(usize, Row)], delimiter: char) -> Result<Self, SqlError> {
+        let (positions, names): (Vec<usize>, Vec<String>) = columns.properties().unzip();
+        let cells =
+            |position: &usize| rows.iter().filter_map(|(_, row)| row[*position].as_deref()).map(trimmed).collect();
+        let samples: Vec<Vec<&str>> = positions.iter().map(cells).collect();
+        let all = Column::of_table(names, &samples, None, delimiter as u8).map_err(ambiguous)?;
+
+        let mut readers = BTreeMap::new();
+        for (position, reader) in positions.into_iter().zip(all) {
+            if reader.is_text() && columns.is_untyped(position) {
                 columns.set_text(position);
-                continue;
+            } else if !reader.is_text() && (columns.is_untyped(position) || columns.kind(position) != Some(Type::Text))
+            {
+                readers.insert(position, reader);
             }
-            Sampled::Typed(Some(cell)) => {
-                let cell: String = cell.chars().take(40).collect();
-                format!("column \"{name}\" has numbers or booleans, but values such as {cell:?} are stored as text")
-            }
-            Sampled::Text | Sampled::Typed(None) => continue,
-        };
-        warnings.push(SqlError::new(sqlstate::WARNING, message).with_hint("galoo import converts the usual spellings"));
+        }
+        Ok(Self(readers))
     }
-    columns.is_sampled = true;
-    warnings
+
+    /// Returns the value of a field. If it stays text, the column's type decides whether it is valid.
+    pub(super) fn read(&mut self, position: usize, field: Option<String>) -> Result<Datum<'static>, SqlError> {
+        let Some(field) = field else { return Ok((Value::Null, Type::AnyAsText)) };
+        let Some(reader) = self.0.get_mut(&position) else { return Ok((field.into(), Type::AnyAsText)) };
+        Ok(match reader.read(trimmed(&field)).map_err(ambiguous)? {
+            None | Some(Cell::NonFinite) => (Value::Null, Type::AnyAsText),
+            Some(Cell::Json(json)) => (json.into(), Type::Json),
+            Some(Cell::Text) => (field.into(), Type::AnyAsText),
+        })
+    }
+
+    /// Returns the warnings about the fields that have been read.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = SqlError> {
+        self.0.values().flat_map(Column::warnings).map(|message| SqlError::new(sqlstate::WARNING, message))
+    }
 }

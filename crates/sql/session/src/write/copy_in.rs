@@ -1,11 +1,11 @@
 //! Runs `COPY ... FROM STDIN` over data that the protocol supplies in pieces.
 
 use datafusion::arrow::datatypes::SchemaRef;
-use galoo_pgtypes::{Type, Value, sqlstate};
+use galoo_pgtypes::sqlstate;
 
 use super::{
     binary,
-    copy_guards::{self, Row},
+    copy_guards::{self, Readers, Row},
     events::EventColumns,
     insert::{Loader, Sink},
     records::{self, Scanner, malformed},
@@ -32,8 +32,7 @@ pub struct CopyIn<'a> {
     options: Copy,
     /// The columns of `events`, if the header may name the target columns.
     event_schema: Option<SchemaRef>,
-    /// The header of events without `event_time`, until the first rows have been checked.
-    untimed_header: Vec<String>,
+    readers: Readers,
     /// Whether the header is ignored, although the statement lists no columns.
     ignores_header: bool,
     /// The first rows of events with their line numbers, and their size, until there are enough of them.
@@ -65,7 +64,7 @@ impl<'a> CopyIn<'a> {
             loader,
             options: options.clone(),
             event_schema,
-            untimed_header: Vec::new(),
+            readers: Readers::default(),
             rest: Vec::new(),
             scanner: Scanner::default(),
             line: 0,
@@ -128,7 +127,8 @@ impl<'a> CopyIn<'a> {
             self.record(&rest).map_err(|error| self.located(error))?;
         }
         self.end_sample().map_err(|error| self.located(error))?;
-        let Self { run, loader, .. } = self;
+        let Self { run, loader, readers, .. } = self;
+        run.writer.state(|state| state.warnings.extend(readers.warnings()));
         let rows = Box::pin(run.finish(loader, None)).await?;
         run.writer.state(State::release_unchanged);
         Ok(format!("COPY {rows}"))
@@ -189,17 +189,12 @@ impl<'a> CopyIn<'a> {
             let Some(schema) = self.event_schema.take() else { return Ok(()) };
             self.ignores_header = !copy_guards::names_columns(&names)?;
             if !self.ignores_header {
-                let now_ms = self.run.writer.shared.backend.now_ms();
-                self.loader = Loader::of_events(EventColumns::new(&names, &schema, true, now_ms)?, true);
-                if names.iter().all(|name| name != "event_time") {
-                    self.untimed_header = names;
-                }
+                self.loader = Loader::of_events(EventColumns::new(&names, &schema, true, self.run.writer)?, true);
             }
             return Ok(());
         }
         self.check_width(fields.len())?;
         let Some((rows, bytes)) = &mut self.sample else { return self.push_row(fields) };
-        copy_guards::check_untimed(&self.untimed_header, &fields)?;
         rows.push((self.line, fields));
         *bytes += line.len();
         if rows.len() >= SAMPLE_ROWS_MAX || *bytes >= SAMPLE_BYTES_MAX { self.end_sample() } else { Ok(()) }
@@ -210,8 +205,7 @@ impl<'a> CopyIn<'a> {
         let (Some((rows, _)), Sink::Events(columns)) = (self.sample.take(), &mut self.loader.sink) else {
             return Ok(());
         };
-        let warnings = copy_guards::choose_types(columns, &rows);
-        self.run.writer.state(|state| state.warnings.extend(warnings));
+        self.readers = Readers::choose(columns, &rows, self.options.delimiter)?;
         for (line, row) in rows {
             self.line = line;
             self.push_row(row)?;
@@ -220,7 +214,7 @@ impl<'a> CopyIn<'a> {
     }
 
     fn push_row(&mut self, row: Row) -> Result<(), SqlError> {
-        let row = row.into_iter().map(|field| (field.map_or(Value::Null, Value::from), Type::AnyAsText));
-        self.run.push(&mut self.loader, row.collect())
+        let row = row.into_iter().enumerate().map(|(position, field)| self.readers.read(position, field));
+        self.run.push(&mut self.loader, row.collect::<Result<_, _>>()?)
     }
 }

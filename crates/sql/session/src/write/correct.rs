@@ -6,7 +6,7 @@
 use datafusion::arrow::{
     array::{AsArray, RecordBatch},
     compute::cast as cast_array,
-    datatypes::{DataType, Int64Type, Schema, TimeUnit, TimestampMillisecondType},
+    datatypes::{DataType, Int64Type, TimeUnit, TimestampMillisecondType},
 };
 use futures::TryStreamExt;
 use galoo_node::EventChange;
@@ -85,17 +85,6 @@ fn audit_action(change: &Change) -> &'static str {
     if change.assignments.is_empty() { "delete_events" } else { "update_events" }
 }
 
-/// Warns about each new property whose name differs from that of a column only in case.
-fn similar_columns(change: &Change, schema: &Schema) -> impl Iterator<Item = SqlError> {
-    let new = change.assignments.iter().map(|(name, _)| name).filter(|name| schema.index_of(name).is_err());
-    new.filter_map(|name| {
-        let similar = schema.fields().iter().find(|field| field.name().to_lowercase() == name.to_lowercase())?;
-        let similar = quoted(similar.name());
-        let message = format!("the update adds the property {}, and does not change {similar}", quoted(name));
-        Some(SqlError::new(sqlstate::WARNING, message).with_hint(format!("to change it, write {similar} in quotes")))
-    })
-}
-
 impl Run<'_> {
     /// Returns whether a statement's target is `events`.
     pub(super) async fn is_events(&self, name: &Name) -> Result<bool, SqlError> {
@@ -128,10 +117,7 @@ impl Run<'_> {
         let mut columns = None;
         if !change.assignments.is_empty() {
             let schema = self.event_schema().await?;
-            if runs {
-                self.writer.state(|state| state.warnings.extend(similar_columns(change, &schema)));
-            }
-            let update = EventUpdate::new(change, &schema, runs)?;
+            let update = EventUpdate::new(change, &schema, runs, self.writer)?;
             items.extend(update.items.iter().enumerate().map(|(at, item)| format!("{item} AS \"galoo {at}\"")));
             columns = Some(update);
         }

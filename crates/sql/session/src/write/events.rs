@@ -6,7 +6,10 @@ use datafusion::{
     arrow::datatypes::{Field, Schema, SchemaRef},
     catalog::TableProvider,
 };
-use galoo_import::names::is_text_column;
+use galoo_import::{
+    fields::Role,
+    names::{is_text_column, is_time_column, role_of},
+};
 use galoo_pgtypes::{Type, Value, Zone, format, sqlstate};
 use galoo_proto::{validate, value::Event};
 use galoo_query::{EVENT_COLUMNS, EventsTable};
@@ -14,6 +17,7 @@ use galoo_storage::properties::{self, json_string};
 use serde_json::value::RawValue;
 
 use super::{
+    Writer,
     convert::{self, Datum, assign},
     definition::check_distinct,
     payload::nested_in,
@@ -57,15 +61,26 @@ pub(super) struct EventColumns {
     columns: Vec<Column>,
     /// For each column, whether it is [`MIXED`].
     are_mixed: Vec<bool>,
-    /// Whether a sample has shown that the text for the mixed columns is mostly numbers or booleans.
-    pub(super) is_sampled: bool,
+    /// The positions of the properties that are named like the time of an event, unless `event_time` is a column.
+    time_names: Vec<usize>,
     /// The default event time in Unix milliseconds.
     now_ms: i64,
+    /// The SQL type of `event_time`.
+    time_type: Type,
 }
 
 impl EventColumns {
     /// Resolves column names. `schema` has the existing property columns.
-    pub(super) fn new(names: &[String], schema: &Schema, is_header: bool, now_ms: i64) -> Result<Self, SqlError> {
+    pub(super) fn new(
+        names: &[String],
+        schema: &Schema,
+        is_header: bool,
+        writer: Writer<'_>,
+    ) -> Result<Self, SqlError> {
+        let now_ms = writer.shared.backend.now_ms();
+        let is_zoned = writer.shared.backend.node().is_some_and(|node| crate::backend::has_zoned_times(node));
+        let time_type =
+            if is_zoned && !writer.settings().has_plain_times { Type::TimestampTz } else { Type::Timestamp };
         check_distinct(names)?;
         let column = |name: &String| -> Result<Column, SqlError> {
             Ok(match name.as_str() {
@@ -83,7 +98,10 @@ impl EventColumns {
                 _ => {
                     let is_prefixed = EVENT_COLUMNS.contains(&name.trim_start_matches(PROPERTY_PREFIX));
                     let property = name.strip_prefix(PROPERTY_PREFIX).filter(|_| is_prefixed).unwrap_or(name.as_str());
-                    let kind = schema.field_with_name(name).ok().and_then(|field| convert::type_of(field).ok());
+                    let kind = match schema.field_with_name(name) {
+                        Ok(field) => convert::type_of(field).ok(),
+                        Err(_) => check_case(name, schema).map(|()| None)?,
+                    };
                     Column::Property(property.to_owned(), kind)
                 }
             })
@@ -91,7 +109,9 @@ impl EventColumns {
         let is_mixed =
             |name: &String| schema.field_with_name(name).is_ok_and(|field| field.metadata().contains_key(MIXED));
         let columns = names.iter().map(column).collect::<Result<_, _>>()?;
-        Ok(Self { columns, are_mixed: names.iter().map(is_mixed).collect(), is_sampled: false, now_ms })
+        let is_timed = names.iter().any(|name| name == "event_time");
+        let time_names = (0..names.len()).filter(|at| !is_timed && role_of(&names[*at]) == Some(Role::Time)).collect();
+        Ok(Self { columns, are_mixed: names.iter().map(is_mixed).collect(), time_names, now_ms, time_type })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -101,22 +121,24 @@ impl EventColumns {
     /// Returns the type of a column, or `None` for a new property.
     pub(super) fn kind(&self, at: usize) -> Option<Type> {
         match self.columns[at] {
-            Column::Time => Some(Type::Timestamp),
+            Column::Time => Some(self.time_type),
             Column::Property(_, kind) => kind,
             Column::Ignored => None,
             Column::Player | Column::EventType | Column::Properties => Some(Type::Text),
         }
     }
 
-    /// Returns the position and the name of each property that is new or mixed.
-    pub(super) fn untyped(&self) -> Vec<(usize, String)> {
-        let named = |(position, column): (usize, &Column)| match column {
-            Column::Property(name, kind) if kind.is_none() || self.are_mixed[position] => {
-                Some((position, name.clone()))
-            }
+    /// Iterates over the position and the name of each property.
+    pub(super) fn properties(&self) -> impl Iterator<Item = (usize, String)> {
+        self.columns.iter().enumerate().filter_map(|(position, column)| match column {
+            Column::Property(name, _) => Some((position, name.clone())),
             _ => None,
-        };
-        self.columns.iter().enumerate().filter_map(named).collect()
+        })
+    }
+
+    /// Returns whether a property is new or mixed.
+    pub(super) fn is_untyped(&self, position: usize) -> bool {
+        self.kind(position).is_none() || self.are_mixed[position]
     }
 
     /// Stores all values of a property as strings.
@@ -130,7 +152,7 @@ impl EventColumns {
     /// Returns the value of `DEFAULT` in a column.
     pub(super) fn default_of(&self, at: usize) -> Datum<'static> {
         let is_time = self.columns[at] == Column::Time;
-        (if is_time { Value::Timestamp(self.now_ms * 1_000) } else { Value::Null }, Type::Timestamp)
+        (if is_time { Value::Timestamp(self.now_ms * 1_000) } else { Value::Null }, self.time_type)
     }
 
     /// Returns the JSON of a value for the property `name`, which is the column at `position`.
@@ -142,8 +164,7 @@ impl EventColumns {
         zone: &Zone,
     ) -> Result<String, SqlError> {
         // Other events' odd values must not turn this number into a string.
-        let may_be_number = datum.1.is_number() || (self.is_sampled && datum.1 == Type::AnyAsText);
-        let kind = self.kind(position).filter(|_| !(self.are_mixed[position] && may_be_number));
+        let kind = self.kind(position).filter(|_| !(self.are_mixed[position] && datum.1.is_number()));
         property(datum, kind, name, zone)
     }
 
@@ -154,6 +175,7 @@ impl EventColumns {
                 format!("null value in column \"{column}\" of relation \"events\" violates not-null constraint");
             SqlError::new(sqlstate::NOT_NULL_VIOLATION, message)
         };
+        let time_zone = if self.time_type == Type::TimestampTz { zone } else { &Zone::UTC };
         let mut player = None;
         let mut event_type = None;
         let mut object = None;
@@ -164,14 +186,17 @@ impl EventColumns {
                 Column::Player => player = text(datum, zone)?,
                 Column::EventType => event_type = text(datum, zone)?,
                 Column::Properties => object = text(datum, zone)?,
-                // Event times are in UTC, whatever the session's time zone is.
-                Column::Time => match assign(datum, Type::TimestampTz, "event_time", &Zone::default())? {
+                Column::Time => match assign(datum, Type::TimestampTz, "event_time", time_zone)? {
                     Value::Timestamp(micros) => event_time_ms = micros.div_euclid(1_000),
                     _ => return Err(null("event_time")),
                 },
                 Column::Property(..) if datum.0 == Value::Null => {}
                 Column::Property(name, _) => {
-                    named.push((name.as_str(), self.property_json(position, name, datum, zone)?))
+                    let json = self.property_json(position, name, datum, zone)?;
+                    if self.time_names.contains(&position) && is_time_column(name, json.trim_matches('"')) {
+                        return Err(untimed(name));
+                    }
+                    named.push((name.as_str(), json));
                 }
                 Column::Ignored => {}
             }
@@ -187,6 +212,21 @@ impl EventColumns {
         properties::check(&event.properties).map_err(|error| invalid_properties(&error))?;
         Ok(event)
     }
+}
+
+/// Returns the error for an event that has its time in a property, and would get the time of the statement.
+fn untimed(property: &str) -> SqlError {
+    let message = format!("column \"{property}\" has a time, but the statement does not set event_time");
+    let hint = "set event_time, or load the file with galoo import, which reads such a column as the time";
+    SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, message).with_hint(hint)
+}
+
+/// Fails if a new column differs from one of `schema` only in case, which SQL folds unless the name is quoted.
+fn check_case(name: &str, schema: &Schema) -> Result<(), SqlError> {
+    let Some(own) = schema.fields().iter().find(|own| own.name().eq_ignore_ascii_case(name)) else { return Ok(()) };
+    let message = format!("column \"{name}\" of relation \"events\" does not exist");
+    let hint = format!("perhaps you meant the column \"{}\", which needs its double quotes", own.name());
+    Err(SqlError::new(sqlstate::UNDEFINED_COLUMN, message).with_hint(hint))
 }
 
 pub(super) fn invalid_properties(error: &dyn std::fmt::Display) -> SqlError {

@@ -247,7 +247,7 @@ impl Run<'_> {
         let schema = if has_properties { self.event_schema().await? } else { Arc::new(Schema::empty()) };
         let all = DEFAULT_COLUMNS.map(str::to_owned);
         let listed = if names.is_empty() { &all[..] } else { names };
-        let columns = EventColumns::new(listed, &schema, false, self.writer.shared.backend.now_ms())?;
+        let columns = EventColumns::new(listed, &schema, false, self.writer)?;
         Ok(Loader::of_events(columns, !names.is_empty()))
     }
 

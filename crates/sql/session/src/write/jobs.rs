@@ -264,8 +264,22 @@ impl Run<'_> {
     ) -> Result<Option<Job>, SqlError> {
         // A repeated submission must not depend on the temporary tables of the first.
         if let Some(name) = &definition.name
-            && find_job(jobs, name).await?.is_some_and(|job| job.state() != State::Selecting)
+            && let Some(job) = find_job(jobs, name).await?.filter(|job| job.state() != State::Selecting)
         {
+            let is_same = match job.fingerprint {
+                0 => job.summary == galoo_proto::job::truncated(&statement.summary()),
+                stored => stored == self.fingerprint(statement),
+            };
+            let taken = |code, difference: &str| {
+                let error = SqlError::new(code, format!("job \"{name}\" already exists, {difference}"));
+                Err(error.with_hint("nothing was changed; choose another name, or drop that job"))
+            };
+            if definition.if_not_exists && job.is_dry_run != definition.is_dry_run {
+                return taken(sqlstate::INVALID_OBJECT_DEFINITION, "and only one of the two is a dry run");
+            }
+            if !is_same {
+                return taken(sqlstate::DUPLICATE_OBJECT, "with another statement or parameter");
+            }
             return Ok(None);
         }
 

@@ -89,10 +89,15 @@ pub(super) struct EventUpdate {
 impl EventUpdate {
     /// Resolves the assignments of a change. Unless the query `runs`, it only casts the new values, which gives
     /// parameters their types.
-    pub(super) fn new(change: &Change, schema: &Schema, runs: bool) -> Result<Self, SqlError> {
+    pub(super) fn new(
+        change: &Change,
+        schema: &Schema,
+        runs: bool,
+        writer: super::Writer<'_>,
+    ) -> Result<Self, SqlError> {
         let names: Vec<String> = change.assignments.iter().map(|(name, _)| name.clone()).collect();
-        let targets = EventColumns::new(&names, schema, false, 0)?;
-        let defaults = EventColumns::new(&DEFAULT_COLUMNS.map(str::to_owned), schema, false, 0)?;
+        let targets = EventColumns::new(&names, schema, false, writer)?;
+        let defaults = EventColumns::new(&DEFAULT_COLUMNS.map(str::to_owned), schema, false, writer)?;
         let alias = quoted(&change.alias);
         let expression = |position: usize| change.assignments[position].1.as_deref().unwrap_or("NULL");
         let value = |position: usize| cast(expression(position), targets.kind(position).filter(|_| !runs));

@@ -168,6 +168,7 @@ impl<'a> Run<'a> {
     /// Plans the query that fills a table, as if the client had sent it alone.
     pub(super) async fn plan_query(&self, sql: &str, runs: bool) -> Result<(Planned, Columns), SqlError> {
         let (planned, columns) = self.plan_parsed(self.parse(sql)?, Entries::new(), runs).await?;
+        planned.check_complete()?;
         planned.queue_warnings();
         Ok((planned, columns))
     }

@@ -260,7 +260,14 @@ impl Table {
         // Revision 0 stands for a table that does not exist.
         let revision = rand::random::<u64>().max(1);
         let parts = self.parts.iter().map(|part| part.stored.clone()).collect();
-        Ok(LookupTable { name: name.to_owned(), revision, definition, rows: writer.into_inner()?, parts })
+        Ok(LookupTable {
+            name: name.to_owned(),
+            revision,
+            definition,
+            rows: writer.into_inner()?,
+            parts,
+            changed_ms: 0,
+        })
     }
 
     pub(super) fn decode(stored: &LookupTable) -> Result<Self, SqlError> {

@@ -13,11 +13,12 @@ use datafusion::{
     arrow::{array::RecordBatch, datatypes::SchemaRef, ipc::reader::StreamReader},
     catalog::{SchemaProvider, Session, TableProvider},
     datasource::{MemTable, TableType},
-    error::Result,
+    error::{DataFusionError, Result},
     logical_expr::Expr,
     physical_plan::ExecutionPlan,
     prelude::SessionContext,
 };
+use galoo_pgtypes::sqlstate;
 use galoo_proto::meta::LookupTable;
 use galoo_query::{large_table::LargeTable, semantics::KeyedTable};
 
@@ -43,6 +44,8 @@ pub(super) enum Entry {
     Stored(Arc<LookupTable>),
     /// The columns and parts of a large table. If the schema has one more column, that has the row ids.
     Large(SchemaRef, Vec<Part>),
+    /// The name of a table whose rows at the time of `AS OF` are not known.
+    Changed(String),
 }
 
 impl Entry {
@@ -55,6 +58,12 @@ impl Entry {
 
     fn provider(&self) -> Result<Arc<dyn TableProvider>> {
         Ok(match self {
+            Self::Changed(name) => {
+                let message = format!("table \"{name}\" has no history, and may have changed since the time of AS OF");
+                let error = SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
+                    .with_hint("to use its current rows, copy them to a temporary table");
+                return Err(DataFusionError::External(Box::new(error)));
+            }
             Self::Memory(schema, batches) => Arc::new(MemTable::try_new(schema.clone(), vec![batches.clone()])?),
             Self::Open(definition, batches) => {
                 let rows = MemTable::try_new(definition.schema.clone(), vec![batches.clone()])?;
@@ -105,11 +114,20 @@ pub struct VisibleTables {
 }
 
 impl VisibleTables {
-    /// Returns the game's lookup tables, with the transaction's changes.
-    pub(crate) fn lookups(&self, committed: &Lookups) -> Option<Arc<dyn SchemaProvider>> {
+    /// Returns the game's lookup tables, with the transaction's changes. With `as_of_ms`, a table that has changed since
+    /// that time cannot be read.
+    pub(crate) fn lookups(&self, committed: &Lookups, as_of_ms: Option<i64>) -> Option<Arc<dyn SchemaProvider>> {
         let stored = committed.iter().filter(|table| !self.lookups.contains_key(&table.name));
         let mut entries: Entries = stored.map(|table| (table.name.clone(), Entry::Stored(table.clone()))).collect();
         entries.extend(self.lookups.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?))));
+        if let Some(as_of_ms) = as_of_ms {
+            let is_unchanged = |stored: &LookupTable| (1..=as_of_ms).contains(&stored.changed_ms.cast_signed());
+            for (name, entry) in &mut entries {
+                if !matches!(entry, Entry::Stored(stored) if is_unchanged(stored)) {
+                    *entry = Entry::Changed(name.clone());
+                }
+            }
+        }
         (!entries.is_empty()).then(|| Arc::new(Layer { entries, fallback: None }) as Arc<dyn SchemaProvider>)
     }
 

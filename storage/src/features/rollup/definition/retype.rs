@@ -45,7 +45,12 @@ pub fn catalog_for<'a>(rollup: &Rollup, catalog: &'a Catalog) -> Cow<'a, Catalog
     let would_fail = |name: &str, stored: ColumnType, entry: &CatalogEntry| {
         stored.is_number() && entry.profile().has_non_numbers() && numeric_inputs.iter().any(|input| input == name)
     };
-    if !changed.iter().any(|(name, (stored, entry))| would_fail(name, *stored, entry))
+    // As floats, the builds "1.10" and "1.1" would share a row.
+    let would_merge =
+        |stored: ColumnType, entry: &CatalogEntry| stored == ColumnType::Text && entry.has_strings_as_floats();
+    let is_fixed =
+        |name: &str, stored, entry: &CatalogEntry| would_fail(name, stored, entry) || would_merge(stored, entry);
+    if !changed.iter().any(|(name, (stored, entry))| is_fixed(name, *stored, entry))
         && next_version(rollup, catalog).is_some()
     {
         return Cow::Borrowed(catalog);
@@ -55,7 +60,7 @@ pub fn catalog_for<'a>(rollup: &Rollup, catalog: &'a Catalog) -> Cow<'a, Catalog
     let mut types: BTreeMap<String, ColumnType> =
         changed.iter().map(|(name, (stored, _))| ((*name).to_owned(), *stored)).collect();
     for (name, (stored, entry)) in changed {
-        let current = (!would_fail(name, stored, entry)).then_some(entry.column_type);
+        let current = (!is_fixed(name, stored, entry)).then_some(entry.column_type);
         let widened = (stored == ColumnType::Int).then(|| entry.profile().number_type());
         for candidate in current.into_iter().chain(widened).filter(|candidate| *candidate != stored) {
             let mut tried = types.clone();

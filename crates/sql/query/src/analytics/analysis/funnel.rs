@@ -2,8 +2,10 @@
 
 use datafusion::error::Result;
 
+use galoo_storage::rollup::summary::funnel::best_attempt;
+
 use super::{
-    Analysis, MARKS_MAX,
+    Analysis,
     rows::{Layout, Rows},
     settings::Settings,
     timelines::{Event, Texts},
@@ -21,43 +23,12 @@ impl Funnel {
     pub(super) fn new(settings: &Settings, step_count: usize) -> Result<Self> {
         Ok(Self { step_count, within_ms: settings.within_ms()? })
     }
-
-    /// Returns the number of steps of the earliest attempt that gets furthest, and the index of each step's event.
-    ///
-    /// A later attempt never completes a step with an earlier event than an earlier attempt does. Each step therefore
-    /// has a cursor that only advances, and the time is linear in the events, however many attempts there are.
-    fn best_attempt(&self, events: &[Event]) -> (usize, [usize; MARKS_MAX]) {
-        let mut cursors = [0; MARKS_MAX];
-        let mut best = (0, cursors);
-        for (start, first) in events.iter().enumerate().filter(|(_, event)| event.has(0)) {
-            cursors[0] = start;
-            let mut reached = 1;
-            while reached < self.step_count {
-                let from = cursors[reached].max(cursors[reached - 1] + 1);
-                let Some(skipped) = events[from..].iter().position(|event| event.has(reached)) else {
-                    // No later attempt finds this step either.
-                    return if reached > best.0 { (reached, cursors) } else { best };
-                };
-                cursors[reached] = from + skipped;
-                if events[from + skipped].time_ms - first.time_ms > self.within_ms {
-                    break;
-                }
-                reached += 1;
-            }
-            if reached > best.0 {
-                best = (reached, cursors);
-            }
-            if reached == self.step_count {
-                break;
-            }
-        }
-        best
-    }
 }
 
 impl Analysis for Funnel {
     fn add_player(&self, events: &[Event], texts: &Texts, rows: &mut Rows) -> Result<()> {
-        let (reached, indexes) = self.best_attempt(events);
+        let (reached, indexes) =
+            best_attempt(events, self.step_count, self.within_ms, Event::has, |event| event.time_ms);
         let seconds = |from: usize, to: usize| (events[to].time_ms - events[from].time_ms) as f64 / 1_000.0;
         let first = indexes[0];
         let mut previous = first;

@@ -49,6 +49,8 @@ impl Retention {
             "month" => Some(Period::Month),
             _ => None,
         })?;
+        let name = settings.get("time_zone", "a time zone", |value| value.as_str().map(str::to_owned))?;
+        Zone::refuse_posix_offset(&name).map_err(crate::semantics::raised)?;
         let zone = settings
             .get("time_zone", "a time zone such as 'Europe/Berlin'", |value| Zone::parse(value.as_str()?).ok())?;
         let last_period = settings.integer("periods", 0..=PERIODS_MAX)?;

@@ -68,7 +68,7 @@ const DECLARATIONS: [Declaration; 27] = [
     ("currency", Kind::Currency, None),
     ("price_currency", Kind::Column, None),
     ("rates", Kind::Table, None),
-    (ATTEMPT, Kind::Attempt, None),
+    (ATTEMPT, Kind::Attempt, Some(BEST)),
 ];
 
 /// The option that chooses the attempt, and its value for the one that gets furthest.
@@ -76,8 +76,7 @@ pub(super) const ATTEMPT: &str = "funnel_attempt";
 pub(super) const BEST: &str = "best";
 
 /// Options that have no effect without another one.
-const REQUIREMENTS: [(&str, &str); 7] = [
-    (ATTEMPT, "funnel"),
+const REQUIREMENTS: [(&str, &str); 6] = [
     ("funnel_window", "funnel"),
     ("refund", "price"),
     ("currency", "price"),
@@ -149,6 +148,15 @@ impl Changes {
             let valid = names().collect::<Vec<_>>().join(", ");
             return Err(DefineError::Syntax(format!("unrecognized option {option:?}: valid options are {valid}")));
         };
+        if let Some(zone) = value.as_deref().filter(|_| name == "time_zone") {
+            Zone::refuse_posix_offset(zone).map_err(crate::semantics::raised)?;
+        }
+        // The metrics read `event_time` as a `timestamp`, for which the conversion would go the other way.
+        let words = value.iter().flat_map(|text| text.split_whitespace()).collect::<Vec<_>>().join(" ").to_lowercase();
+        if words.contains("event_time at time zone") {
+            let message = format!("in option {name:?}, write CAST(event_time AS timestamptz) AT TIME ZONE ...");
+            return Err(DefineError::Syntax(message));
+        }
         match self.0.insert(name, value) {
             None => Ok(()),
             Some(_) => Err(DefineError::Syntax(format!("option {name:?} specified more than once"))),

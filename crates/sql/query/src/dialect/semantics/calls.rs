@@ -13,13 +13,15 @@ use super::{
     coerce::common,
     compare::{comparison, needs_key, opposite_zero},
     conditional::{can_fail, lazy_case},
+    instants::INSTANT,
     overloads::{choose, exactly, no_function, unsupported},
     types::{SqlType, Typed},
 };
 use crate::dialect::time_bucket;
 
 /// The functions that this module defines and that are in no registry.
-pub(super) const NAMES: [&str; 14] = [
+pub(super) const NAMES: [&str; 15] = [
+    INSTANT,
     "if",
     "mod",
     "generate_subscripts",
@@ -56,7 +58,10 @@ impl Typer<'_> {
             "+" | "-" | "*" | "/" | "%" if is_number(&left) && is_number(&right) => {
                 self.arithmetic(symbol, left, right)
             }
-            "-" if left.ty.is_milliseconds() && right.ty.is_milliseconds() => {
+            "-" if left.ty.is_milliseconds()
+                && right.ty.is_milliseconds()
+                && (left.ty == right.ty || self.zone.is_utc()) =>
+            {
                 Ok(Typed::new(left.expr - right.expr, SqlType::of_arrow(DataType::Duration(TimeUnit::Millisecond))))
             }
             "^" => self.function("power", vec![left, right]),
@@ -178,6 +183,14 @@ impl Typer<'_> {
                 let sql = if time.ty.is(Type::Timestamp) { Type::Timestamp } else { Type::TimestampTz };
                 args.insert(0, self.coerce(self.function("current_date", Vec::new())?, sql)?);
             }
+            (INSTANT, [time]) if time.ty.is_milliseconds() => {
+                return Ok(Typed::new(time.expr.clone(), SqlType::new(Type::TimestampTz, time.ty.arrow.clone())));
+            }
+            ("timezone", [zone, time]) => {
+                if let Some(local) = self.at_time_zone(zone, time)? {
+                    return Ok(local);
+                }
+            }
             ("date", [_]) => return self.explicit_cast("date", args),
             ("text", [_]) => return self.explicit_cast("text", args),
             ("timestamptz", [_]) => return self.explicit_cast(&Type::TimestampTz.to_string(), args),
@@ -212,7 +225,7 @@ impl Typer<'_> {
             ("extract" | "date_part" | "datepart", [unit, time]) => {
                 return self.field(name == "extract", unit.clone(), time.clone());
             }
-            ("date_trunc" | "datetrunc", [unit, time]) if time.ty.is_milliseconds() => {
+            ("date_trunc" | "datetrunc", [unit, time]) if self.is_native_time(&time.ty) => {
                 let is_native = |unit: &str| NATIVE_TRUNCATIONS.contains(&unit.to_lowercase().as_str());
                 if unit.as_text().map_or_else(|| unit.is_constant(), is_native) {
                     return self.builtin("date_trunc", args);
@@ -324,7 +337,7 @@ impl Typer<'_> {
             scale if is_extract => SqlType::inexact(scale),
             _ => SqlType::of(sql),
         };
-        if time.ty.is_milliseconds() && NATIVE_FIELDS.contains(&name.as_str()) {
+        if self.is_native_time(&time.ty) && NATIVE_FIELDS.contains(&name.as_str()) {
             return Ok(Typed::new(self.builtin("date_part", vec![unit, time])?.expr, ty));
         }
         // Floats are faster, and hold every field.

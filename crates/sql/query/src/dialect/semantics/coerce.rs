@@ -130,7 +130,8 @@ impl Typer<'_> {
         }
         let (Some(from), Some(sql)) = (value.ty.sql, to.sql) else { return self.cast_natively(value, ty) };
         let is_same = from == sql || sql == Type::Text && from.is_json() || from.is_integer() && widens(from, sql);
-        if is_same && value.ty.arrow == to.arrow {
+        let is_utc_time = value.ty.is_instant() && sql == Type::Timestamp && self.zone.is_utc();
+        if (is_same || is_utc_time) && value.ty.arrow == to.arrow {
             return Ok(Typed::new(value.expr, ty));
         }
         if !can_cast(from, sql) {
@@ -145,7 +146,8 @@ impl Typer<'_> {
             let routine = self.routine(operation, &[from], std::slice::from_ref(&value));
             return Ok(Typed::new(lit(kernel::fold(&routine, &[constant], &to.arrow)?), ty));
         }
-        if value.expr.as_literal().is_none() && casts_alike(&value.ty, to) {
+        let is_native_date = self.is_native_time(&value.ty) && to.arrow == DataType::Date32;
+        if value.expr.as_literal().is_none() && (is_native_date || casts_alike(&value.ty, to)) {
             return Ok(Typed::new(cast(value.expr, to.arrow.clone()), ty));
         }
         Ok(self.apply(operation, &[from], vec![value], ty))
@@ -233,7 +235,6 @@ fn casts_alike(from: &SqlType, to: &SqlType) -> bool {
     is_text(from) && is_text(to) && (to.is(Type::Text) || from.sql == to.sql)
         || is_whole && (to.arrow == DataType::Float64 || to.is(Type::Text))
         || is_whole && to.arrow == DataType::Int64 && from.arrow != DataType::UInt64
-        || from.is_milliseconds() && to.arrow == DataType::Date32
 }
 
 /// Like [`common`], but falls back to DataFusion's rules, and fails if those have no common type either.

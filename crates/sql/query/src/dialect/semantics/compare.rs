@@ -105,7 +105,7 @@ impl Typer<'_> {
             value.ty == first.ty
                 || value.expr.as_literal().is_some() && again().is_some_and(|again| Some(again) == read(&ty))
         };
-        let is_zoned = sql == Type::TimestampTz && !self.zone.is_utc();
+        let is_zoned = sql == Type::TimestampTz && !self.zone.is_utc() && !first.ty.is_instant();
         let can_narrow =
             ty.arrow != first.ty.arrow && first.ty.known_type().is_some() && sql != Type::Interval && !is_zoned;
         Some(if can_narrow && values.iter().all(is_exact) { first.ty.clone() } else { ty })
@@ -136,8 +136,12 @@ impl Typer<'_> {
         let bound =
             if bound.ty.own_zone().is_some() { self.convert(bound, &SqlType::of(Type::TimestampTz))? } else { bound };
         let milliseconds = SqlType::of_arrow(DataType::Timestamp(TimeUnit::Millisecond, None));
-        let (mut exact, mut limit) = (None, self.coerce(bound.clone(), Type::Timestamp)?);
-        if bound.ty.is(Type::TimestampTz) && !self.zone.is_utc() {
+        let mut exact = None;
+        let mut limit = self.coerce(bound.clone(), column.ty.sql.unwrap_or(Type::Timestamp))?;
+        if column.ty.is_instant() {
+            // The rounding is the same for both types.
+            limit.ty = SqlType::new(Type::Timestamp, limit.ty.arrow);
+        } else if bound.ty.is(Type::TimestampTz) && !self.zone.is_utc() {
             // Local times repeat and have gaps, so the scan gets a wider range, and the exact comparison follows.
             exact = Some(self.compare_keys(column.clone(), operator, bound)?);
             let slack = ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(0, 0, ZONE_OFFSET_NS_MAX)));
@@ -189,7 +193,7 @@ impl Typer<'_> {
             failure(sqlstate::UNDEFINED_FUNCTION, format!("operator does not exist: {} {symbol} {element}", value.ty))
         };
         let ty = common(&[&value.ty, &element]).filter(|_| comparison(symbol).is_some()).ok_or_else(no_operator)?;
-        let ty = if ty.is_milliseconds() { SqlType::of(Type::Timestamp) } else { ty };
+        let ty = ty.sql.filter(|_| ty.is_milliseconds()).map_or(ty, SqlType::of);
         let (sql, arrays) = ty.sql.zip(ty.array().sql).ok_or_else(no_operator)?;
         let args = vec![self.widen(value, &ty)?, self.convert(array, &ty.array())?];
         let operation = Operation::Quantified(symbol.to_owned(), is_all);

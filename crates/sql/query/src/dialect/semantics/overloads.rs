@@ -116,7 +116,13 @@ impl Typer<'_> {
         let scalar_arguments: Vec<_> = args.iter().map(|arg| arg.expr.as_literal()).collect();
         let field = function
             .return_field_from_args(ReturnFieldArgs { arg_fields: &fields, scalar_arguments: &scalar_arguments })?;
-        let ty = inherited(name, &args, field.data_type());
+        let ty = match inherited(name, &args, field.data_type()) {
+            // DataFusion does not know that the argument has a zone, and so gives the result none.
+            ty if ty.is(Type::Timestamp) && args.iter().any(|arg| arg.ty.is_instant()) => {
+                SqlType::new(Type::TimestampTz, ty.arrow)
+            }
+            ty => ty,
+        };
         let args = args.into_iter().map(|arg| arg.expr).collect();
         Ok(Typed::new(
             Expr::ScalarFunction(datafusion::logical_expr::expr::ScalarFunction::new_udf(function, args)),

@@ -20,6 +20,7 @@ use super::{
     expression::subquery,
     failure,
     grouping::groups_by_key,
+    instants,
     output::unmarked,
     overloads::{exactly, unsupported},
     provider::TypedView,
@@ -126,10 +127,6 @@ impl Typer<'_> {
                 let input = Arc::new(self.relation(&node.input)?.plan);
                 Ok(Relation::new(LogicalPlan::Analyze(Analyze { input, ..node.clone() }), []))
             }
-            LogicalPlan::DescribeTable(node) => {
-                let types: Vec<SqlType> = node.schema.fields().iter().map(|field| SqlType::of_field(field)).collect();
-                Ok(Relation::new(super::describe::plan(node.schema.fields(), &types)?, []))
-            }
             LogicalPlan::EmptyRelation(_) => Ok(Relation::new(plan.clone(), [])),
             _ => Err(unsupported("this kind of statement")),
         }
@@ -156,6 +153,15 @@ impl Typer<'_> {
             let table = CteWorkTable::new(own, Arc::new(Schema::new(fields.collect::<Vec<_>>())));
             let plan = LogicalPlanBuilder::scan(name.clone(), provider_as_source(Arc::new(table)), None)?.build()?;
             return Ok(Relation::new(plan, scope.types.iter().cloned()));
+        }
+        if let Some(table) = &table {
+            let fields = scan.projected_schema.fields().iter().zip(rows.types.iter());
+            let typed =
+                fields.map(|(field, ty)| match instants::is_instant(table.as_ref(), field, self.has_zoned_times) {
+                    true => SqlType::new(Type::TimestampTz, ty.arrow.clone()),
+                    false => ty.clone(),
+                });
+            rows.types = typed.collect();
         }
         // With AS OF, the events are a view.
         if table.is_some_and(|table| table.downcast_ref::<EventsTable>().is_some())
@@ -274,6 +280,7 @@ impl Typer<'_> {
             Some(Type::Numeric) if ty.is_decimal() => SqlType::decimal(None),
             Some(Type::Numeric) => SqlType::inexact(None),
             Some(sql @ (Type::Interval | Type::Timestamp | Type::Text)) => SqlType::of(sql),
+            Some(sql) if ty.is_instant() => SqlType::of(sql),
             _ => SqlType { is_unknown: false, ..ty.clone() },
         };
         let types: Vec<SqlType> = first.types.iter().map(general).collect();

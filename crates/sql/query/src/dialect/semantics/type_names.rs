@@ -63,6 +63,7 @@ impl Typer<'_> {
                 SqlType::decimal(self.numeric_constant(value.clone())?.ty.digits())
             }
             Type::Timestamp if value.ty.is(sql) => value.ty.clone(),
+            Type::Timestamp | Type::TimestampTz if value.ty.is_instant() => SqlType::new(sql, value.ty.arrow.clone()),
             Type::Jsonb if value.ty.is_sent_as_text => {
                 return self.convert(self.coerce(value, Type::Text)?, &SqlType::of(sql));
             }

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use arrow::datatypes::{DataType, Field, TimeUnit};
+use arrow::datatypes::{DataType, Field};
 use datafusion::{
     common::{Column, DFSchemaRef, ScalarValue},
     logical_expr::{Expr, LogicalPlan, lit},
@@ -80,9 +80,9 @@ impl SqlType {
         self.arrow.is_decimal()
     }
 
-    /// Returns whether this is the type of `event_time`.
+    /// Returns whether this has the representation of `event_time`.
     pub(super) fn is_milliseconds(&self) -> bool {
-        self.arrow == DataType::Timestamp(TimeUnit::Millisecond, None)
+        self.arrow == super::instants::MILLISECONDS
     }
 
     /// Returns the zone that a `timestamptz` carries in its Arrow type, as Presto's values do. Functions and casts

@@ -9,7 +9,9 @@ mod computed;
 mod computed_tests;
 #[cfg(test)]
 mod distinct_tests;
+pub mod zones;
 
+use arrow::datatypes::FieldRef;
 use datafusion::{
     error::DataFusionError,
     logical_expr::{Aggregate as AggregatePlan, Expr, LogicalPlan, Projection},
@@ -19,6 +21,7 @@ use datafusion::{
         parser::ParserError,
     },
 };
+use galoo_pgtypes::{Type, arrow::type_of_field};
 use galoo_proto::{
     limits::ROLLUP_NAME_BYTES_MAX,
     rollup::{Bucket, Column, Erasure, Rollup, Tier, column::Kind},
@@ -34,7 +37,7 @@ use super::{
     statement::NewRollup,
 };
 use crate::{
-    EventsTable,
+    EventsTable, QuerySettings,
     assumed_types::{self, Purpose},
     semantics,
     tables::game::OWN_TABLES,
@@ -98,7 +101,11 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     check_name(name)?;
     let (session, written) = (context.state(), computed::select(select)?);
     computed::check_deterministic(&written)?;
-    let plan = semantics::unmarked(assumed_types::plan_text(&session, select, Purpose::NewRollup).await?);
+    let plan = assumed_types::plan_text(&session, select, Purpose::NewRollup).await?;
+    let has_zoned_times = QuerySettings::has_zoned_times(&session);
+    let is_zoned = |field: &FieldRef| has_zoned_times && matches!(type_of_field(field), Some((Type::TimestampTz, _)));
+    let are_zoned: Vec<bool> = plan.schema().fields().iter().map(is_zoned).collect();
+    let plan = semantics::unmarked(plan);
     let has_subquery = written.from.iter().any(|from| !matches!(from.relation, TableFactor::Table { .. }));
     let (shown, rounding, aggregate) = match &plan {
         LogicalPlan::Projection(projection) => {
@@ -158,11 +165,24 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
             aggregate.group_expr[hidden]
         )));
     }
+    let zoned = columns.iter().zip(are_zoned).filter(|(_, is_zoned)| *is_zoned);
+    let zoned_columns = zoned.map(|(column, _)| column.name.clone()).collect();
     let version = PLAIN_VERSION;
     let statement = new.text();
     let name = name.clone();
     let groups_max = options.max_groups.unwrap_or(0);
-    let rollup = Rollup { version, name, statement, event_types, predicates, columns, groups_max, ..Rollup::default() };
+    let rollup = Rollup {
+        version,
+        name,
+        statement,
+        event_types,
+        predicates,
+        columns,
+        groups_max,
+        has_zoned_times,
+        zoned_columns,
+        ..Rollup::default()
+    };
     if !rollup.columns.iter().any(|column| matches!(column.kind, Some(Kind::Bucket(_)))) {
         return Err(unmaintainable("GROUP BY must include time_bucket('width', event_time)"));
     }
@@ -224,7 +244,16 @@ pub async fn extend(context: &SessionContext, existing: &Rollup, added: &[Select
     let replaces = existing.id;
     // A stored rollup that keeps forgotten players goes on doing so, whatever the default is today.
     let erasure = if existing.erasure() == Erasure::Subtract { planned.erasure } else { existing.erasure };
-    checked(Rollup { version, id: 0, statement, columns, replaces, erasure, ..existing.clone() })
+    checked(Rollup {
+        version,
+        id: 0,
+        statement,
+        columns,
+        replaces,
+        erasure,
+        zoned_columns: planned.zoned_columns,
+        ..existing.clone()
+    })
 }
 
 /// Replaces a column of `rounding` with the aggregate's column from which it is computed.

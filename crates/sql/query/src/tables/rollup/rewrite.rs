@@ -33,6 +33,7 @@ use datafusion::{
     config::ConfigExtension,
     datasource::source_as_provider,
     error::Result,
+    execution::SessionState,
     logical_expr::{
         Aggregate as AggregatePlan, Expr, LogicalPlan,
         expr::{AggregateFunction, AggregateFunctionParams},
@@ -48,7 +49,7 @@ use galoo_storage::rollup::{
 
 use self::plan::{BUCKET, column, group_name, part_name, parts};
 use super::analyze::{ExprAnalyzer, GroupExpr, unaliased};
-use crate::{EventsTable, dialect::time_bucket, external, optimizer::pushdown};
+use crate::{EventsTable, dialect::time_bucket, external, optimizer::pushdown, semantics::instants};
 
 const DAY_MS: i64 = 86_400_000;
 /// When sketches are merged, the events at the edges of the time range must be folded into them. A tier with at least
@@ -62,9 +63,19 @@ extensions_options! {
         pub rewrite: bool, default = true
         /// The name of the session's time zone. Empty means UTC.
         pub time_zone: String, default = String::new()
+        /// Whether times such as `event_time` are `timestamptz`. They are `timestamp` in SQL that was stored before cluster
+        /// version 5, and in the SQL of the game metrics.
+        pub has_zoned_times: bool, default = false
         /// Below this count, the events at the edges of the time range are folded into the rollup's buckets. Otherwise
         /// they are scanned, which is cheaper per event but must be planned.
         pub folded_events_max: u64, default = 8_192
+    }
+}
+
+impl QuerySettings {
+    /// Returns whether times such as `event_time` are `timestamptz` in a session.
+    pub fn has_zoned_times(session: &SessionState) -> bool {
+        session.config_options().extensions.get::<Self>().is_some_and(|settings| settings.has_zoned_times)
     }
 }
 
@@ -272,7 +283,10 @@ impl<'a> AggregateQuery<'a> {
                     Some(Expr::Column(time)) if time.name == "event_time" => {
                         GroupKey::Times { step_ms: DAY_MS, is_bucket: false }
                     }
-                    _ => return Err(text(reason)),
+                    _ => match instants::local_step_ms(unaliased(expr)) {
+                        Some(step_ms) => GroupKey::Times { step_ms, is_bucket: false },
+                        None => return Err(text(reason)),
+                    },
                 },
             });
         }

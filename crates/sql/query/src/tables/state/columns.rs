@@ -84,7 +84,7 @@ pub(super) fn read(
         let (family, qualifier) = cell_name;
         let is_listed = !omitted.contains(family)
             && catalog.narrow().get(family).is_some_and(|listed| listed.contains_key(qualifier));
-        let cell_kinds = if reads_past { cell.kinds } else { cell.current_kinds() };
+        let cell_kinds = if reads_past { cell.past_kinds() } else { cell.current_kinds() };
         for (position, name) in names[cell_name].iter().enumerate() {
             // Release 0.2.0 lists the qualified name of each cell with a shared qualifier.
             if used.names.contains(name) || (is_listed && (position == 0 || sharers[qualifier.as_str()] > 1)) {

@@ -115,14 +115,14 @@ impl NodeSql {
                 (MetricObject::View(view), _) => views.push(view),
                 (MetricObject::Rollup(new), Some(rollup)) if rollup.statement == new.text() => {}
                 (MetricObject::Rollup(new), Some(current)) if may_alter => {
-                    let planned = self.plan_rollup(game, &new, warnings).await?;
+                    let planned = self.plan_rollup(game, &new, true, warnings).await?;
                     rollups.push(self.next_version(game, current, planned, warnings).await?);
                 }
                 (MetricObject::Rollup(new), Some(_)) => {
                     return Err(taken(&new.name, "with different options").with_hint(ALTER_HINT));
                 }
                 (MetricObject::Rollup(new), None) => {
-                    rollups.push(Rollup { is_metric: true, ..self.plan_rollup(game, &new, warnings).await? });
+                    rollups.push(self.plan_rollup(game, &new, true, warnings).await?);
                 }
             }
         }
@@ -165,7 +165,7 @@ impl NodeSql {
                  events to retention"
             ));
         }
-        Ok(Rollup { version: planned.version.max(FORMAT_VERSION), replaces: current.id, is_metric: true, ..planned })
+        Ok(Rollup { version: planned.version.max(FORMAT_VERSION), replaces: current.id, ..planned })
     }
 
     /// Drops the game metrics but for `retained`, unless a user-defined view depends on them. Returns the dropped
@@ -182,6 +182,13 @@ impl NodeSql {
         let tables: Vec<String> = rollups.iter().flat_map(Rollup::tables).chain(views.iter().cloned()).collect();
         if let Some(error) = self.node.catalog().dependent_view(game, &tables) {
             return Err(sql_error(&error));
+        }
+        for rollup in &rollups {
+            self.node
+                .catalog()
+                .check_rollup_is_unprotected(game, &rollup.name)
+                .await
+                .map_err(|error| sql_error(&error))?;
         }
         self.node.catalog().drop_views(game, views).await.map_err(|error| sql_error(&error))?;
         for rollup in rollups {

@@ -97,7 +97,8 @@ impl<'a> Run<'a> {
         let identity = Identity { user, database: occurrence.game.clone(), is_game: true, pid: slot.pid, access };
         let deadline = Instant::now() + occurrence.limits.timeout;
         let interrupts = Interrupts { cancels, responder, deadline, has_fired: false };
-        Self { shared, occurrence, identity, slot, interrupts, settings: Arc::default(), has_progressed: false }
+        let settings = Arc::new(Mutex::new(Settings::of_stored_sql(occurrence.schedule.has_zoned_times)));
+        Self { shared, occurrence, identity, slot, interrupts, settings, has_progressed: false }
     }
 
     async fn respond(mut self) {

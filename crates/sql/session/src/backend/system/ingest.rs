@@ -16,7 +16,7 @@ use futures::{
 };
 use galoo_node::{
     Node, NodeError,
-    ingest::{QuarantinePages, QuarantinedEvent, ViolationCount, action_name},
+    ingest::{QuarantinePages, QuarantinedEvent, ViolationCount, action_name, declared_action},
 };
 use galoo_proto::{
     meta::{IngestRule, IngestSettings, PropertySchema, ViolationAction},
@@ -86,7 +86,9 @@ fn settings() -> Vec<Column<IngestSettings>> {
             action => text(action_name(action)),
         }),
         ("on_unknown_type", DataType::Utf8, |settings| text(action_name(settings.on_unknown_type()))),
-        ("on_bad_time", DataType::Utf8, |settings| text(action_name(settings.on_bad_time()))),
+        ("on_bad_time", DataType::Utf8, |settings| {
+            text(action_name(declared_action(settings.on_bad_time(), settings.quarantines_by_default, settings)))
+        }),
         ("earliest_time", TIME, |settings| ScalarValue::TimestampMillisecond(settings.time_min_ms, None)),
         ("max_past_ms", DataType::Int64, |settings| settings.past_ms_max.map_or(ScalarValue::Int64(None), int)),
         ("max_future_ms", DataType::Int64, |settings| settings.future_ms_max.map_or(ScalarValue::Int64(None), int)),
@@ -151,7 +153,17 @@ impl IngestTable {
             Self::EventTypes => {
                 let mut rows: Vec<PropertyRow> = Vec::new();
                 for declared in &policy.event_types {
-                    let row = |property| (declared.name.clone(), declared.action(), property);
+                    let row = |property| {
+                        (
+                            declared.name.clone(),
+                            declared_action(
+                                declared.action(),
+                                declared.quarantines_by_default,
+                                &policy.settings.unwrap_or_default(),
+                            ),
+                            property,
+                        )
+                    };
                     rows.extend(declared.properties.iter().cloned().map(Some).map(row));
                     rows.extend(declared.properties.is_empty().then(|| row(None)));
                 }

@@ -124,6 +124,20 @@ fn json_scalar((value, kind): &Datum<'_>) -> Option<Datum<'static>> {
     })
 }
 
+/// Fails if a column of integers would round the value.
+pub(super) fn check_whole(datum: &Datum<'_>, column: &Column) -> Result<(), SqlError> {
+    let scalar = json_scalar(datum);
+    let fraction = match scalar.as_ref().map_or(&datum.0, |scalar| &scalar.0) {
+        _ if fixed_type(column) != Some(Type::Int8) => return Ok(()),
+        SqlValue::Numeric(number) if !number.is_integer() => number.to_string(),
+        SqlValue::Float(float) if float.is_finite() && float.fract() != 0.0 => float.to_string(),
+        _ => return Ok(()),
+    };
+    let message = format!("column \"{}\" has only integers, and would round the value {fraction}", column.name);
+    let hint = "apply round, floor or ceil; to store a fraction, first set one such cell to it with `galoo put`";
+    Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message).with_hint(hint))
+}
+
 /// Returns the value that replaces `old` in a column, or `None` if the cell is to be deleted.
 pub(super) fn stored(
     datum: Datum<'_>,
@@ -131,6 +145,8 @@ pub(super) fn stored(
     old: Option<&Kind>,
     zone: &Zone,
 ) -> Result<Option<Value>, SqlError> {
+    check_whole(&datum, column)?;
+
     // A game that keeps a cell as JSON or as a string still reads what it expects.
     let is_text = matches!(old, Some(Kind::Json(_) | Kind::String(_)));
     let datum = json_scalar(&datum).filter(|_| !is_text).unwrap_or(datum);
@@ -184,7 +200,8 @@ mod tests {
             (ValueKind::String, json("1"), "120", Type::Jsonb, json("120")),
             (ValueKind::Any, None, "1.0", Type::Numeric, Some(Kind::Float(1.0))),
             (ValueKind::Any, None, "2024-02-29", Type::Date, string("2024-02-29")),
-            (ValueKind::Int, Some(Kind::Int(1)), "2.5", Type::Numeric, Some(Kind::Int(3))),
+            (ValueKind::Int, Some(Kind::Int(1)), "2.5", Type::Numeric, None),
+            (ValueKind::Int, Some(Kind::Int(1)), "2.0", Type::Numeric, Some(Kind::Int(2))),
             (ValueKind::Int, None, "true", Type::Bool, None),
             (ValueKind::Float, Some(Kind::Int(1)), "2", Type::Float8, Some(Kind::Int(2))),
             (ValueKind::Float, Some(Kind::Float(1.0)), "2", Type::Int8, Some(Kind::Float(2.0))),

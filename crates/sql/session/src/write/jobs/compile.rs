@@ -82,14 +82,30 @@ pub(super) struct Statement<'a> {
 }
 
 /// A statement's queries and its program, which still lacks its input types and its query.
+#[derive(Clone)]
 pub(super) struct Compiled {
     /// A query with all of the statement's expressions, which checks them and gives parameters their types.
     pub(super) described: String,
     pub(super) selection: String,
+    /// The selection without its conditions on cells alone, if it has any. The job repeats those for each row.
+    wider_selection: Option<String>,
+    /// Columns of integers, each with a query of the values that the statement writes to it, before their conversion.
+    pub(super) integer_writes: Vec<(Column, String)>,
     pub(super) program: Program,
     alias: String,
     values: Vec<String>,
     conditions: Vec<String>,
+}
+
+/// The operands of a statement's `WHERE` clause.
+#[derive(Default)]
+struct Conditions {
+    /// Those that the job repeats on a row's current cells.
+    repeated: Vec<String>,
+    /// Those without which the selection would have rows that the job cannot tell from the right ones.
+    selecting: Vec<String>,
+    /// Whether there are others than `selecting`.
+    has_optional: bool,
 }
 
 fn cell_text(cell: &Cell) -> String {
@@ -180,6 +196,15 @@ impl<'a> Statement<'a> {
         }
     }
 
+    /// Returns the statement's text, in parts.
+    pub(super) fn texts(&self) -> Vec<String> {
+        let mut texts = vec![self.summary(), self.verb.as_str_name().to_owned(), self.source.clone()];
+        texts.extend(self.assignments().iter().map(|(_, value)| value.clone().unwrap_or_default()));
+        let clauses = self.change.into_iter().flat_map(|change| [&change.from, &change.filter]);
+        texts.extend(clauses.map(|clause| clause.clone().unwrap_or_default()));
+        texts
+    }
+
     /// Resolves the columns that a statement writes, and returns their indexes. `family:qualifier` may be a new one.
     fn written(&self, splitter: &mut Splitter<'_>, names: &[&str]) -> Result<Vec<usize>, SqlError> {
         let table = &self.table.table;
@@ -245,13 +270,19 @@ impl<'a> Statement<'a> {
         ))
     }
 
-    /// Returns the conditions that the job repeats, and adds the cells that they read to `cells`.
-    fn conditions(&self, splitter: &mut Splitter<'_>, cells: &mut Vec<usize>) -> Result<Vec<String>, SqlError> {
-        let Some(filter) = self.change.and_then(|change| change.filter.as_deref()) else { return Ok(Vec::new()) };
-        let mut conditions = Vec::new();
+    /// Splits the statement's condition, and adds the cells that it reads to `cells`.
+    fn conditions(&self, splitter: &mut Splitter<'_>, cells: &mut Vec<usize>) -> Result<Conditions, SqlError> {
+        let mut conditions = Conditions::default();
+        let Some(filter) = self.change.and_then(|change| change.filter.as_deref()) else { return Ok(conditions) };
         for mut conjunct in split::conjuncts(split::parse(filter)?) {
             let inputs = splitter.inputs.len();
+            let written = conjunct.to_string();
             let uses = splitter.split(&mut conjunct)?;
+            if uses.cells.is_empty() || uses.has_snapshot_input {
+                conditions.selecting.push(format!("({written})"));
+            } else {
+                conditions.has_optional = true;
+            }
             // The selection of an `INSERT` does not evaluate the condition of its `DO UPDATE`.
             if !self.is_insert() {
                 if uses.cells.is_empty() {
@@ -264,7 +295,7 @@ impl<'a> Statement<'a> {
                 }
             }
             cells.extend(uses.cells);
-            conditions.push(split::print(&conjunct)?);
+            conditions.repeated.push(split::print(&conjunct)?);
         }
         Ok(conditions)
     }
@@ -316,21 +347,47 @@ impl<'a> Statement<'a> {
         let target = format!("public.{} AS {}", quoted(&self.table.table), quoted(alias));
         let filter = self.change.and_then(|change| change.filter.as_deref()).unwrap_or("true");
         let others = excluded.as_ref().or(self.change.and_then(|change| change.from.as_ref()));
-        let joined = format!("{target}{} WHERE ({filter})", others.map(|from| format!(", {from}")).unwrap_or_default());
+        let tables = format!("{target}{}", others.map(|from| format!(", {from}")).unwrap_or_default());
+        let joined = format!("{tables} WHERE ({filter})");
         let select = |owner: &str, items: Vec<String>, from: &str| {
             let all = keys.iter().map(|key| format!("{}.{key}", quoted(owner))).chain(items).enumerate();
             let named = all.map(|(at, item)| format!("({item}) AS \"galoo {at}\""));
             format!("SELECT {} FROM {from}", Vec::from_iter(named).join(", "))
         };
+        let wider_selection = (conditions.has_optional && !self.is_insert()).then(|| {
+            let operands: String = conditions.selecting.iter().map(|operand| format!(" AND {operand}")).collect();
+            select(alias, inputs.clone(), &format!("{tables} WHERE true{operands}"))
+        });
         let selection = match &excluded {
             Some(excluded) => select("excluded", inputs, excluded),
             None => select(alias, inputs, &joined),
         };
 
+        // An upsert's assignments are left to the job, because the rows that they apply to are not known yet.
+        let assigned = self.assignments().iter().filter(|_| !self.is_insert());
+        let assigned =
+            assigned.filter_map(|(name, text)| Some((name, format!("SELECT {} FROM {joined}", text.as_ref()?))));
+        let aliases = Vec::from_iter(self.columns.iter().map(|name| quoted(name))).join(", ");
+        let inserted_values =
+            |name: &str| format!("SELECT {} FROM ({}) AS source ({aliases})", quoted(name), self.source);
+        let writes = assigned.chain(self.columns.iter().map(|name| (name, inserted_values(name))));
+        let integers = |name: &str| columns.iter().find(|own| own.name == name && fixed_type(own) == Some(Type::Int8));
+        let integer_writes = writes.filter_map(|(name, query)| Some((integers(name)?.clone(), query))).collect();
+
         let inserted = inserted as u32;
         let program = Program { verb: self.verb.into(), is_per_cell, columns, inserted, assignments, ..options };
         let described = select(alias, checked, &joined);
-        Ok(Compiled { described, selection, program, alias: quoted(alias), values, conditions })
+        let conditions = conditions.repeated;
+        Ok(Compiled {
+            described,
+            selection,
+            wider_selection,
+            integer_writes,
+            program,
+            alias: quoted(alias),
+            values,
+            conditions,
+        })
     }
 }
 
@@ -353,6 +410,11 @@ fn assignment(columns: &[Column], index: usize, uses: &Uses, is_addition: bool, 
 }
 
 impl Compiled {
+    /// Returns the statement with its wider selection, if it has one.
+    pub(super) fn widened(&self) -> Option<Self> {
+        Some(Self { selection: self.wider_selection.clone()?, ..self.clone() })
+    }
+
     /// Completes the program with the types of the selection's inputs.
     pub(super) fn set_input_types(&mut self, types: &[Type]) {
         let program = &mut self.program;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use datafusion::arrow::array::RecordBatch;
+use datafusion::{arrow::array::RecordBatch, common::ParamValues};
 use futures::{FutureExt, TryStreamExt};
 use galoo_node::{GameJobs, NodeError, blocking};
 use galoo_pgtypes::{Type, Value, Zone, format, sqlstate};
@@ -24,6 +24,7 @@ use galoo_proto::{
 use galoo_query::StateTable;
 use galoo_storage::view::View;
 use tokio::{runtime::Handle, time::sleep};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     PLAYERS,
@@ -45,6 +46,9 @@ const STORED_ROWS_MAX: usize = 4_096;
 const STORED_BYTES: usize = 1 << 20;
 /// Interval between renewals of the submitter's lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_MS / 6);
+
+/// The SQLSTATE class of errors that a value causes.
+const DATA_EXCEPTION: &str = "22";
 
 /// Abandons a job when it is dropped, unless it has been disarmed. That has no effect on a job that has started.
 struct AbandonOnDrop {
@@ -245,7 +249,39 @@ impl Run<'_> {
         if !statement.is_insert() {
             described.check_order()?;
         }
+        for (column, query) in &compiled.integer_writes {
+            self.check_integers(column, query).boxed().await?;
+        }
         Ok(compiled)
+    }
+
+    /// Fails if `query` returns a fraction for a column of integers. The job would reject those rows and change the
+    /// others, so that the statement could not be corrected and run again.
+    async fn check_integers(&self, column: &Column, query: &str) -> Result<(), SqlError> {
+        // Any other error belongs to the selection, or to a single row.
+        let Ok((planned, _)) = self.plan(query, Entries::new(), true).await else { return Ok(()) };
+        let kind = cells::result_types(planned.plan.schema().as_arrow())?[0];
+        if kind.0.is_integer() || !(kind.0.is_number() || kind.0.is_json()) {
+            return Ok(());
+        }
+        let mut stream = self.stream(planned).await?;
+        while let Ok(Some(batch)) = stream.try_next().await {
+            for row in 0..batch.num_rows() {
+                cells::check_whole(&cells::read(batch.column(0).as_ref(), row, kind)?, column)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a number that differs for a job with another statement or parameter. Whitespace does not count.
+    pub(super) fn fingerprint(&self, statement: &Statement<'_>) -> u64 {
+        let mut texts = statement.texts();
+        texts.push(self.with.to_owned());
+        let mut parts: Vec<String> = texts.iter().map(|text| text.split_whitespace().collect()).collect();
+        if let Some(ParamValues::List(values)) = self.values {
+            parts.extend(values.iter().map(|value| value.value().to_string()));
+        }
+        xxh3_64(parts.join("\0").as_bytes()).max(1)
     }
 
     /// Runs the selection on a new snapshot, and stores its rows. Returns the job's program.
@@ -313,6 +349,24 @@ impl Run<'_> {
         definition: &JobDefinition,
     ) -> Result<Option<Job>, SqlError> {
         let compiled = self.prepare(jobs, statement, &definition.options).await?;
+        let wider = compiled.widened();
+        match (self.submit_compiled(jobs, statement, definition, compiled).boxed().await, wider) {
+            // One player's value, such as a save that is not valid JSON, must not stop the job for all. The job
+            // evaluates the condition row by row, and rejects the rows for which it fails.
+            (Err(error), Some(wider)) if error.code.starts_with(DATA_EXCEPTION) => {
+                self.submit_compiled(jobs, statement, definition, wider).boxed().await
+            }
+            (submitted, _) => submitted,
+        }
+    }
+
+    async fn submit_compiled(
+        &self,
+        jobs: &GameJobs,
+        statement: &Statement<'_>,
+        definition: &JobDefinition,
+        compiled: Compiled,
+    ) -> Result<Option<Job>, SqlError> {
         let id = rand::random::<u64>();
         let job = Job {
             id,
@@ -321,6 +375,7 @@ impl Run<'_> {
             summary: truncated(&statement.summary()),
             principal: self.writer.identity.access.user_name(&self.writer.identity.user),
             is_dry_run: definition.is_dry_run,
+            fingerprint: if definition.name.is_some() { self.fingerprint(statement) } else { 0 },
             ..Job::default()
         };
 

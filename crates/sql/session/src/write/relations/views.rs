@@ -82,7 +82,9 @@ impl Run<'_> {
         let writes = self.writer.settings().writes().clone();
         let mut tables = writes.visible(None, false)?;
         tables.temp.clear();
-        let request = SessionRequest { scope: self.writer.scope(), tables, ..SessionRequest::default() };
+        let has_plain_times = self.writer.settings().has_plain_times;
+        let request =
+            SessionRequest { scope: self.writer.scope(), tables, has_plain_times, ..SessionRequest::default() };
         self.writer.shared.backend.context(&self.writer.identity.database, request).await
     }
 }

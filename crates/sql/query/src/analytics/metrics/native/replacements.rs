@@ -66,11 +66,15 @@ pub(super) fn sessions(views: &[ViewDefinition]) -> Option<MetricScan> {
     })
 }
 
-/// Returns `None` without steps, as for a view that remains from a statement with other options. The stored query of
-/// the best attempts needs no replacement.
+/// Returns `None` without steps, as for a view that remains from a statement with other options.
 pub(super) fn funnel(views: &[ViewDefinition]) -> Option<MetricScan> {
-    let settings =
-        Settings::of(views).filter(|settings| has_view(views, "funnel") && settings.get(ATTEMPT) != Some(BEST))?;
+    let view = views.iter().find(|view| view.name == "funnel" && view.is_metric)?;
+    let settings = Settings::of(views)?;
+    let counts_best_attempt = settings.get(ATTEMPT) == Some(BEST);
+    // Before cluster version 5, which first sets the view's flag, another node may not know the option.
+    if counts_best_attempt && !view.has_zoned_times {
+        return None;
+    }
     let steps = Some(settings.types("funnel")).filter(|steps| !steps.is_empty())?;
-    Some(MetricScan { steps, span_ms: settings.span_ms("funnel_window"), ..MetricScan::default() })
+    Some(MetricScan { steps, span_ms: settings.span_ms("funnel_window"), counts_best_attempt, ..MetricScan::default() })
 }

@@ -76,7 +76,7 @@ pub(super) fn rules(scan: &MetricScan) -> Rules {
 
 /// Returns the funnel of a scan.
 pub(super) fn funnel(scan: &MetricScan) -> Funnel {
-    Funnel { steps: scan.steps.clone(), window_ms: scan.span_ms }
+    Funnel { steps: scan.steps.clone(), window_ms: scan.span_ms, counts_best_attempt: scan.counts_best_attempt }
 }
 
 /// Returns the slices in which a shard is processed.

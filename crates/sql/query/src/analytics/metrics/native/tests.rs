@@ -86,7 +86,10 @@ impl Game {
     }
 
     fn use_native(&mut self, is_native: bool) {
-        self.world.views.iter_mut().for_each(|view| view.is_metric = is_native);
+        for view in &mut self.world.views {
+            view.is_metric = is_native;
+            view.has_zoned_times = is_native;
+        }
     }
 
     /// Appends visits of six events around midnight in UTC or New York, on days in no order.
@@ -157,15 +160,31 @@ impl Game {
         summary.read_stored(ALL_DAYS, &|_| Step::Continue).expect("reads").is_some()
     }
 
+    /// Runs a query with the stack of a node's query thread, which the stored SQL of the funnel needs.
+    fn stored_rows(&mut self, sql: &str) -> Vec<String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let world = &mut self.world;
+        let run = move || runtime.block_on(world.rows(sql));
+        let builder = std::thread::Builder::new().stack_size(crate::limits::STACK_BYTES);
+        std::thread::scope(|scope| builder.spawn_scoped(scope, run).expect("a thread").join().expect("runs"))
+    }
+
     async fn check(&mut self, queries: &[&str], step: &str) {
         for sql in queries {
             self.use_native(false);
-            let stored = self.world.rows(sql).await;
+            let stored = self.stored_rows(sql);
             self.use_native(true);
             assert!(!stored.is_empty(), "{sql} {step}");
             assert_eq!(self.world.rows(sql).await, stored, "{sql} {step}");
         }
     }
+}
+
+#[tokio::test]
+async fn the_native_funnel_of_first_attempts_equals_its_stored_sql() {
+    let mut game =
+        Game::new("funnel = 'login, play, purchase', funnel_window = '2 hours', funnel_attempt = 'first'").await;
+    game.check(&["SELECT * FROM funnel"], "without summaries").await;
 }
 
 #[tokio::test]
@@ -422,7 +441,8 @@ async fn the_best_scores_and_the_funnel_follow_new_and_lost_events() {
 #[tokio::test]
 async fn the_best_scores_and_the_funnel_cost_the_same_with_more_players() {
     let mut game = competition().await;
-    let funnel = Funnel { steps: vec!["login".to_owned(), "play".to_owned()], window_ms: None };
+    let funnel =
+        Funnel { steps: vec!["login".to_owned(), "play".to_owned()], window_ms: None, counts_best_attempt: true };
     let mut read_bytes = Vec::new();
     for players in [900..901, 901..9_000] {
         let count = players.end;

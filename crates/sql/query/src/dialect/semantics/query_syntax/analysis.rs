@@ -74,7 +74,7 @@ impl Calls<'_> {
         let prefixes = prefixes.map(|prefixes| prefixes.0.join("|")).unwrap_or_default();
         let expansion = Expansion {
             kind,
-            is_utc: Environment::of(self.session)?.zone.is_utc(),
+            environment: Environment::of(self.session)?,
             build: &self.build,
             arguments: Arguments::of(kind, &call.args)?,
             values: HashMap::from([("entity_prefixes".to_owned(), build::text(&prefixes))]),
@@ -91,8 +91,7 @@ impl Calls<'_> {
 /// The parts of one call's query.
 struct Expansion<'a> {
     kind: Kind,
-    /// Whether the session's time zone is UTC.
-    is_utc: bool,
+    environment: Environment,
     build: &'a Builder,
     arguments: Arguments,
     /// The replacement of each `$name`.
@@ -144,10 +143,19 @@ impl Expansion<'_> {
     fn player_rows(&mut self, settings: &str) -> Result<String> {
         for name in ["from_time", "to_time"] {
             let mut time = self.arguments.constant(name)?.unwrap_or_else(build::null);
-            if !self.is_utc && !is_string(&time) {
-                // A comparison with a `timestamptz` would take the event times for local ones.
-                let seconds = "extract(epoch FROM coalesce($1, CAST(NULL AS TIMESTAMP)))";
-                time = self.build.expr(&format!("to_timestamp({seconds}) AT TIME ZONE 'UTC'"), &[&time])?;
+            if self.environment.has_zoned_times {
+                time = self.build.expr("CAST($1 AS TIMESTAMPTZ)", &[&time])?;
+                self.set(&format!("{name}_zoned"), time.clone());
+            } else {
+                if !self.environment.zone.is_utc() && !is_string(&time) {
+                    // A comparison with a `timestamptz` would take the event times for local ones.
+                    let seconds = "extract(epoch FROM coalesce($1, CAST(NULL AS TIMESTAMP)))";
+                    time = self.build.expr(&format!("to_timestamp({seconds}) AT TIME ZONE 'UTC'"), &[&time])?;
+                }
+                self.set(
+                    &format!("{name}_zoned"),
+                    self.build.expr("CAST($1 AS TIMESTAMP) AT TIME ZONE 'UTC'", &[&time])?,
+                );
             }
             self.set(name, time);
         }

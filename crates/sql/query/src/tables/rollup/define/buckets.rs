@@ -201,9 +201,13 @@ pub(super) fn tiers(first: Tier, options: &Options) -> Result<Vec<Tier>, DefineE
     }
     let spans = options.retention.iter().flatten().map(|span| match span.as_str() {
         "none" | "forever" => Ok(0),
-        span => time_bucket::text_span_ms(span),
+        span => {
+            let invalid = |problem| unmaintainable(format!("retention is {span:?}: {problem}"));
+            galoo_proto::duration::refuse_ambiguous_unit(span).map_err(invalid)?;
+            Ok(time_bucket::text_span_ms(span)?)
+        }
     });
-    let spans = spans.collect::<Result<Vec<_>, DataFusionError>>()?;
+    let spans = spans.collect::<Result<Vec<_>, DefineError>>()?;
     if !spans.is_empty() && spans.len() != tiers.len() {
         return Err(unmaintainable(format!(
             "{} retention periods for {} tiers; specify one period or 'none' for each tier",

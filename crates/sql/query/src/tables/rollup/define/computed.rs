@@ -23,7 +23,7 @@ use galoo_storage::{
 
 use super::{DefineError, unmaintainable};
 use crate::{
-    EventsTable,
+    EventsTable, QuerySettings,
     dialect::{
         number_bucket,
         syntax::{self, spelled},
@@ -179,6 +179,9 @@ impl Translator<'_> {
                 ControlFlow::<()>::Continue(())
             });
         }
+        let has_instant =
+            QuerySettings::has_zoned_times(self.session) && inputs.iter().any(|input| input.name == "event_time");
+        let sql = if has_instant { super::zones::with_instants(&sql)? } else { sql };
         Ok(Expression { sql, inputs, ..Expression::default() })
     }
 

@@ -1,5 +1,5 @@
 SELECT breakdown, cohort, period, cohort_size, players, CAST(players AS FLOAT8) / cohort_size AS rate,
-  ends <= now() AND ((ends AT TIME ZONE 'UTC') <= $to_time OR $to_time IS NULL) AS is_complete
+  ends <= now() AND (ends <= $to_time_zoned OR $to_time IS NULL) AS is_complete
 FROM (
   SELECT breakdown, cohort, period, cohort_size,
     CASE WHEN period = counted_period THEN counted_players ELSE 0 END
@@ -26,5 +26,5 @@ FROM (
     ) AS "~compared"
   ) AS "~filled"
 ) AS "~periods"
-WHERE period >= 0 AND begins <= now() AND ((begins AT TIME ZONE 'UTC') < $to_time OR $to_time IS NULL)
+WHERE period >= 0 AND begins <= now() AND (begins < $to_time_zoned OR $to_time IS NULL)
 ORDER BY breakdown, cohort, period

@@ -1,0 +1,119 @@
+//! Times such as `event_time` as `timestamptz`.
+//!
+//! Storage, scans and the optimizer rules know one Arrow type for these: milliseconds without a zone. An **instant** is a
+//! value of that Arrow type whose SQL type is `timestamptz`. Only this layer tells it from a `timestamp`, so in UTC both
+//! have the same plan. Protocols add the zone to the Arrow type when they send a result.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
+use datafusion::{
+    catalog::TableProvider,
+    error::Result,
+    logical_expr::{Expr, LogicalPlan},
+};
+use galoo_pgtypes::{
+    Type, Zone,
+    arrow::{Operation, TYPE_KEY},
+    sqlstate,
+};
+
+use super::{
+    Typer, failure, kernel,
+    output::{marked, unmarked},
+    types::{Relation, SqlType, Typed},
+};
+use crate::RollupTable;
+
+/// The Arrow type of an instant.
+pub(super) const MILLISECONDS: DataType = DataType::Timestamp(TimeUnit::Millisecond, None);
+/// The function that reads a stored time as an instant. Stored expressions of rollups call it.
+pub(crate) const INSTANT: &str = "time.instant";
+const HOUR_MS: i64 = 3_600_000;
+
+/// Returns whether a column of a table is an instant. Lookup tables have another unit, and a view records its types.
+pub(super) fn is_instant(table: &dyn TableProvider, field: &Field, has_zoned_times: bool) -> bool {
+    *field.data_type() == MILLISECONDS
+        && match table.downcast_ref::<RollupTable>() {
+            Some(rollup) => rollup.instants.contains(field.name()),
+            None => has_zoned_times && table.get_logical_plan().is_none(),
+        }
+}
+
+/// Returns a table's columns as a query sees them: each instant has its SQL type in its metadata.
+pub fn schema_of(table: &dyn TableProvider, has_zoned_times: bool) -> Schema {
+    let typed = |field: &Arc<Field>| {
+        let mut field = field.as_ref().clone();
+        if is_instant(table, &field, has_zoned_times) {
+            field.metadata_mut().insert(TYPE_KEY.to_owned(), Type::TimestampTz.to_string());
+        }
+        field
+    };
+    Schema::new(table.schema().fields().iter().map(typed).collect::<Vec<_>>())
+}
+
+/// Records that the columns `names` of a plan, which have times in UTC, are `timestamptz`.
+pub(crate) fn with_instants(plan: LogicalPlan, names: &[&str]) -> Result<LogicalPlan> {
+    let typed = |field: &Arc<Field>| match SqlType::of_field(field) {
+        ty if ty.is(Type::Timestamp) && names.contains(&field.name().as_str()) => {
+            SqlType::new(Type::TimestampTz, ty.arrow)
+        }
+        ty => ty,
+    };
+    let types = plan.schema().fields().iter().map(typed).collect();
+    marked(Relation { plan: unmarked(plan), types })
+}
+
+/// If `expr` is the local hour, day or longer period of `event_time`, returns the width of the UTC buckets in which it is
+/// constant.
+pub(crate) fn local_step_ms(expr: &Expr) -> Option<i64> {
+    let routine = kernel::routine_of(expr)?;
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let time = match (&routine.operation, &call.args[1..]) {
+        (Operation::Cast(Type::Date), [time]) => time,
+        (Operation::Function(function), [Expr::Literal(unit, _), time]) if function.name == "date_trunc" => {
+            let unit = unit.try_as_str().flatten()?.to_lowercase();
+            ["hour", "day", "week", "month", "quarter", "year"].contains(&unit.as_str()).then_some(time)?
+        }
+        _ => return None,
+    };
+    time.try_as_col().filter(|column| column.name == "event_time")?;
+    [HOUR_MS, HOUR_MS / 4].into_iter().find(|step_ms| has_offsets_of(&routine.zone, *step_ms))
+}
+
+/// Returns whether a zone's offsets from 1980 to 2040 are multiples of `step_ms`. It samples every 60 days.
+fn has_offsets_of(zone: &Zone, step_ms: i64) -> bool {
+    let mut times = (3_652..25_567_i64).step_by(60).map(|day| day * 24 * HOUR_MS * 1_000);
+    times.all(|micros| zone.to_local(micros).is_ok_and(|local| (local - micros) % (step_ms * 1_000) == 0))
+}
+
+impl SqlType {
+    pub(super) fn is_instant(&self) -> bool {
+        self.is_milliseconds() && self.is(Type::TimestampTz)
+    }
+}
+
+impl Typer<'_> {
+    /// Returns whether DataFusion's functions, which see no zone, compute the right dates and fields of a time.
+    pub(super) fn is_native_time(&self, ty: &SqlType) -> bool {
+        ty.is_milliseconds() && (!ty.is_instant() || self.zone.is_utc())
+    }
+
+    /// Types `time AT TIME ZONE zone`, or returns `None` if the usual rules apply.
+    pub(super) fn at_time_zone(&self, zone: &Typed, time: &Typed) -> Result<Option<Typed>> {
+        // The pair converted a `timestamp` in UTC to local time. For an instant, it shifts the other way.
+        let is_converted = kernel::routine_of(&time.expr).is_some_and(
+            |routine| matches!(&routine.operation, Operation::Function(function) if function.name == "timezone"),
+        );
+        let is_utc = zone.as_text().is_some_and(|name| name.eq_ignore_ascii_case("utc"));
+        if is_converted && time.ty.is_milliseconds() && !is_utc {
+            let message = "the time is a timestamptz, so AT TIME ZONE 'UTC' AT TIME ZONE would shift it the wrong way; \
+                           remove AT TIME ZONE 'UTC'";
+            return Err(failure(sqlstate::DATATYPE_MISMATCH, message));
+        }
+        if !(is_utc && time.ty.is_instant()) {
+            return Ok(None);
+        }
+        self.function_as("timezone", vec![zone.clone(), time.clone()], SqlType::of_arrow(MILLISECONDS)).map(Some)
+    }
+}
