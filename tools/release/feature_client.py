@@ -40,6 +40,12 @@ def extends(actual: Any, expected: Any) -> bool:
     return bool(actual == expected) and isinstance(actual, bool) == isinstance(expected, bool)
 
 
+def as_before_version_5(request: Request, actual: Any) -> Any:
+    """Removes the zone from the times of a query that reads a built-in table. Stored SQL must keep its result."""
+    is_built_in = request[0] == "sql" and re.search(r"FROM (events|leaderboards|galoo\.)", str(request[2]))
+    return json.loads(re.sub(r'(T[\d:.]+)Z"', r'\1"', json.dumps(actual))) if is_built_in else actual
+
+
 def read_reply(stream: io.BufferedReader) -> Any:
     """Reads one RESP2 reply. An error is reduced to its code."""
     line = stream.readline()
@@ -90,7 +96,7 @@ class Client:
         deadline = time.monotonic() + (POLL_TIMEOUT_S if poll else 0)
         while True:
             actual = self.run(request)
-            if expected is None or extends(actual, expected):
+            if expected is None or extends(actual, expected) or extends(as_before_version_5(request, actual), expected):
                 return actual
             if time.monotonic() >= deadline:
                 raise RecordingError(

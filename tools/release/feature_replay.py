@@ -33,12 +33,21 @@ from nodes import RecordingError, require, wait_until
 
 # The recorder uses lower ports, so every node gets a new address.
 FIRST_PORT = 11_000
+DAY_MS = 86_400_000
 
 Check = dict[str, Any]
 
 
 def correct(release: str, expected: dict[str, Any]) -> None:
     """Replaces the results that a release recorded under rules which no serving cluster has any more."""
+    # A game without an event id window of its own had the default of one day.
+    for checks in expected.values():
+        for check in checks if isinstance(checks, list) else []:
+            match check:
+                case {"request": ["galoo", "game", "list"], "result": [games]}:
+                    for game in games:
+                        if game.get("event_id_window_ms") == DAY_MS:
+                            game["event_id_window_ms"] = 31 * DAY_MS
     if release != "9544a2f":
         return
     # For a violated bound, `found` was the refused value at cluster version 2. It is now the stored value, if the cell

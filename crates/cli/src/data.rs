@@ -69,6 +69,7 @@ pub struct AppendArgs {
 }
 
 pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
+    let has_id = !args.event_id.is_empty();
     let event = Event {
         player_id: args.player,
         event_time_ms: args.time.unwrap_or(EVENT_TIME_UNSET),
@@ -86,6 +87,8 @@ pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
         output::line(json!({"events_stored": stored, "duplicate": duplicate}))
     } else if duplicate {
         output::line("duplicate: this idempotency key has already been applied")
+    } else if stored == 0 && (!has_id || appended.skipped == 0) {
+        output::line("not stored: the game's ingest policy has quarantined or dropped the event; see galoo.quarantine")
     } else if stored == 0 {
         output::line("duplicate: an event with this id is already stored")
     } else {

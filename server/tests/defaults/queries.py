@@ -177,7 +177,7 @@ def copy_spellings(binary):
 
 
 def declared_bounds(binary):
-    with game(binary) as (_, api, session):
+    with game(binary) as (cluster, api, session):
         declaration = "CREATE EVENT TYPE purchase (price bigint MIN 0 MAX 100, shop text IN ('web', 'app'))"
         session.check((declaration, "CREATE EVENT TYPE"))
         for player, properties in {"ann": {"price": 99999999}, "bob": {"price": -1}, "cat": {"shop": "x"}}.items():
@@ -185,11 +185,14 @@ def declared_bounds(binary):
             expect_equal(result.get("notice", {}).get("action"), "quarantined", f"the action for {properties}")
         session.run("INSERT INTO events (player_id, event_type, price) VALUES ('dan', 'purchase', 101)")
 
+        printed = cluster.attempt("append", "--game", "g", "dan", "purchase", "--properties", '{"price":101}').stdout
+        expect("quarantined" in printed, f"galoo append prints {printed!r}")
+
         # The bound is inclusive, and the declaration of one type does not withhold the others.
         append(api, "eve", "purchase", price=100, shop="web")
         append(api, "eve", "login")
         session.check(("SELECT player_id, event_type FROM events ORDER BY 2", [("eve", "login"), ("eve", "purchase")]))
-        quarantined = [("ann",), ("bob",), ("cat",), ("dan",)]
+        quarantined = [("ann",), ("bob",), ("cat",), ("dan",), ("dan",)]
         query = "SELECT player_id FROM galoo.quarantine ORDER BY 1"
         wait_until(lambda: session.run(query) == quarantined, "the quarantine to list the events", 30)
 

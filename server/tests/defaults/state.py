@@ -239,6 +239,13 @@ def violated_invariant(binary):
         refused(cluster, "-5", "put --game g ann w:gold --increment=-7")
         cluster.cli("put", "--game", "g", "ann", "w:gold", "--increment=-6")
 
+        # An expiry would change a conserved sum, whether it precedes the invariant or comes from a job.
+        cluster.cli("put", "--game", "g", "cat", "w:boost", "1", "--ttl", "1d")
+        refused(cluster, "cat", "invariant set g boost --cell w:boost --conserved")
+        cluster.cli("invariant", "set", "g", "gems", "--cell", "w:gems", "--conserved")
+        api.refused("UPDATE state_cells SET expires_at = '2020-01-01' WHERE qualifier = 'gems'", "conserves")
+        expect_equal(api.call("GET", "players/bob")["state"]["w"]["gems"], 500, "the conserved gems")
+
 
 if __name__ == "__main__":
     run_scenarios(cell_ttl, reordered_transaction, timed_out_write, event_id_window, mistyped_names, violated_invariant)

@@ -152,7 +152,15 @@ def check_rollups(cluster):
     cluster.cli("compact", "--game", "days")
     explain = "EXPLAIN SELECT date_trunc('day', event_time), count(*) FROM events GROUP BY 1"
     wait_until(lambda: ", 0 unmaterialized events" in str(utc.run(explain)), "the rewrite to use the rollup", 30)
+    wait_until(lambda: "no rollup" not in str(tokyo.run(explain)), "the rewrite of local days", 30)
     check_days(api)
+
+    gaps = """SELECT time_bucket_gapfill('1 day', event_time{}), count(*) FROM events
+        WHERE event_time >= '2026-03-07 00:00Z' AND event_time < '2026-03-10 00:00Z' GROUP BY 1 ORDER BY 1"""
+    refused(tokyo, gaps.format(""), "timezone")
+    expect_equal(utc.run(gaps.format("")), logins_per_day("UTC"), "the filled days in UTC")
+    expect_equal(tokyo.run(gaps.format(", timezone => 'UTC'")), logins_per_day("UTC"), "the filled days in Tokyo")
+    refused(utc, rollup.format("short", "time_bucket('1 day', event_time)") + " WITH (retention = '90')", "unit")
 
     for bucket in ("date_trunc('day', event_time)", "date_trunc('month', event_time)", "event_time::date"):
         refused(tokyo, rollup.format("ambiguous", bucket), "zone")

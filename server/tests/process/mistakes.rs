@@ -94,7 +94,9 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     }
     node.run("put --game g ann --delete --row", 0);
 
-    // At a terminal, an interrupt during the countdown cancels the command.
+    // At a terminal, an interrupt during the countdown of a large loss cancels the command.
+    let events = format!("[{}]", [r#"{"player_id":"bob","event_type":"e"}"#; 999].join(","));
+    assert!(support::post(node.0.http(), "/v1/games/g/events", &events).starts_with("HTTP/1.1 200"));
     node.run("put --game g ann bag:gold 1", 0);
     node.run("game alter g --protected false", 0);
     let script = "import os, pty, sys\n\
@@ -109,7 +111,7 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     assert!(support::output(command, Duration::from_secs(60)).status.success());
     assert!(support::get(node.0.http(), "/v1/games/g/players/ann").contains("gold"));
 
-    node.assert_reports("game drop g", 0, "permanently deletes game g, with 1 events");
+    node.assert_reports("game drop g", 0, "permanently deletes game g, with 1000 events");
 }
 
 #[test]
@@ -202,7 +204,7 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("get --game g ann bag.gold", 3, "write bag:gold"),
     ("put --game g ann save:slot {level:3}", 3, "not valid JSON"),
     ("put --game g ann save:old 1 --expires-at 2020-01-01T00:00:00Z", 3, "is in the past"),
-    ("scan --game g --where level==3", 3, "is ambiguous"),
+    ("scan --game g --where level==3", 2, "is ambiguous"),
     ("scan --game g --type login,logout", 2, "is a list"),
     ("shard list --game absent", 3, "has no shards"),
     // Harmless

@@ -61,6 +61,7 @@ fn first_violation(views: &[View], rule: &Invariant) -> galoo_storage::Result<Op
                         (Some(int), _, Some(ceiling)) if int > ceiling => {
                             format!("is {int}, above the ceiling {ceiling}")
                         }
+                        _ if rule.conserved && cell.expires_ms != 0 => "has an expiry".to_owned(),
                         _ => continue,
                     };
                     return Ok(Some(format!("{}:{} of player {player:?} {problem}", cell.family, cell.qualifier)));

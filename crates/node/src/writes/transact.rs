@@ -148,6 +148,8 @@ impl Writes {
             } else if !is_rollback {
                 // Rollbacks and imports name expiry times that a family's TTL may have given, which must still slide.
                 expiries::mark_own(&mut write.mutations, version);
+            }
+            if !is_rollback {
                 let is_sink = |rule: &galoo_proto::value::Invariant| request.sink || request.sinks.contains(&rule.name);
                 expiries::check_conserved(&game.record, &write.mutations, is_sink)?;
             }

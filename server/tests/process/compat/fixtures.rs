@@ -173,7 +173,7 @@ fn upgrade(release: &Release, name: &str, last_node: LastNode) {
     let running = node_count - usize::from(last_node != LastNode::Starts);
     let deployment =
         Deployment::open(directory, node_count, running, &["--config", config.to_str().expect("a UTF-8 path")]);
-    let mut fixture = Fixture { release, expected: &expected, directory, deployment, logs_in: false };
+    let mut fixture = Fixture { release, expected: &expected, directory, deployment, is_upgraded: false };
     for node in 0..running {
         let status = fixture.galoo(node, &["status"]).expect("a status");
         assert_eq!(status[0]["cluster_version"], ClusterVersion::OLDEST.number(), "only the operator goes further");
@@ -205,7 +205,7 @@ fn upgrade(release: &Release, name: &str, last_node: LastNode) {
 
     // The release's rows and segments must also survive a compaction in the newest formats.
     fixture.galoo(0, &["cluster", "upgrade", "--require-credentials"]).expect("the cluster version is raised");
-    fixture.logs_in = true;
+    fixture.is_upgraded = true;
     fixture.galoo(0, &["compact", "--game", &expected.game]).expect("compaction succeeds");
     fixture.verify("after an upgrade and a compaction", &expected.after);
 
@@ -233,6 +233,14 @@ fn without_empty_fractions(rows: &[Vec<Option<String>>]) -> Vec<Vec<Option<&str>
     rows.iter().map(|row| row.iter().map(|cell| cell.as_deref().map(plain)).collect()).collect()
 }
 
+/// Removes the zone that event times have after the upgrade. The results of views and rollups must not change.
+fn without_zones(sql: &str, mut rows: Vec<Row>) -> Vec<Row> {
+    for cell in rows.iter_mut().flatten().flatten().filter(|_| sql.contains("FROM events")) {
+        *cell = cell.trim_end_matches("+00").to_owned();
+    }
+    rows
+}
+
 /// Corrects a recorded result: releases up to 0.3.0 ignore the second key of this `ORDER BY`.
 fn with_sorted_ties(sql: &str, rows: &[Vec<Option<String>>]) -> Vec<Vec<Option<String>>> {
     let mut rows = rows.to_vec();
@@ -248,8 +256,8 @@ struct Fixture<'a> {
     expected: &'a Expected,
     directory: &'a Path,
     deployment: Deployment,
-    /// Whether commands log in as the fixture's user, as they must after the upgrade.
-    logs_in: bool,
+    /// Whether the cluster version has been raised. Commands then log in as the fixture's user.
+    is_upgraded: bool,
 }
 
 impl Fixture<'_> {
@@ -310,6 +318,7 @@ impl Fixture<'_> {
                 let Expected { game, user, password, .. } = self.expected;
                 let parameters = format!("dbname={game} user={user} password={password}");
                 let actual = support::psql_with(self.deployment.pg(node).port(), &parameters, sql);
+                let actual = actual.map(|rows| if self.is_upgraded { without_zones(sql, rows) } else { rows });
                 let rows = &with_sorted_ties(sql, rows);
                 let matches = actual
                     .as_ref()
@@ -340,7 +349,7 @@ impl Fixture<'_> {
         let mut command = support::binary().command(arguments);
         command.args(["--json", "--addr"]).arg(self.deployment.grpc(node).to_string());
         command.env("PGPASSWORD", &self.expected.password);
-        if self.logs_in {
+        if self.is_upgraded {
             command.env("GALOO_USER", &self.expected.user).env("GALOO_PASSWORD", &self.expected.password);
         }
         let output = support::output(command, COMMAND_TIMEOUT);

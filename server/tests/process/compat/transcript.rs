@@ -130,7 +130,8 @@ fn with_upgrade_steps(steps: Vec<Step>) -> Vec<Step> {
                 upgraded.push(Step { mode: mode.to_owned(), exit_code: 0, arguments: words(line), keys: Vec::new() });
             }
             login = words("--user admin --password-file {dir}/password");
-            step.arguments.extend(login.iter().cloned());
+            // That release made this user an operator too.
+            step.arguments.extend(login.iter().cloned().chain(["--operator".to_owned()]));
         }
         upgraded.push(step);
     }

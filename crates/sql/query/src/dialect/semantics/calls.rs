@@ -13,14 +13,15 @@ use super::{
     coerce::common,
     compare::{comparison, needs_key, opposite_zero},
     conditional::{can_fail, lazy_case},
-    instants::INSTANT,
+    instants::{INSTANT, LOCAL_BUCKET},
     overloads::{choose, exactly, no_function, unsupported},
     types::{SqlType, Typed},
 };
 use crate::dialect::time_bucket;
 
 /// The functions that this module defines and that are in no registry.
-pub(super) const NAMES: [&str; 15] = [
+pub(super) const NAMES: [&str; 16] = [
+    LOCAL_BUCKET,
     INSTANT,
     "if",
     "mod",
@@ -186,6 +187,7 @@ impl Typer<'_> {
             (INSTANT, [time]) if time.ty.is_milliseconds() => {
                 return Ok(Typed::new(time.expr.clone(), SqlType::new(Type::TimestampTz, time.ty.arrow.clone())));
             }
+            (LOCAL_BUCKET, [bucket]) => return self.local_bucket(bucket),
             ("timezone", [zone, time]) => {
                 if let Some(local) = self.at_time_zone(zone, time)? {
                     return Ok(local);

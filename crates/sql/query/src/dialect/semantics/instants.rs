@@ -14,7 +14,7 @@ use datafusion::{
 };
 use galoo_pgtypes::{
     Type, Zone,
-    arrow::{Operation, TYPE_KEY},
+    arrow::{Operation, Routine, TYPE_KEY},
     sqlstate,
 };
 
@@ -29,6 +29,8 @@ use crate::RollupTable;
 pub(super) const MILLISECONDS: DataType = DataType::Timestamp(TimeUnit::Millisecond, None);
 /// The function that reads a stored time as an instant. Stored expressions of rollups call it.
 pub(crate) const INSTANT: &str = "time.instant";
+/// The function around a bucket of `time_bucket_gapfill` without a zone, whose gaps are filled in local time.
+pub(super) const LOCAL_BUCKET: &str = "time.local_bucket";
 const HOUR_MS: i64 = 3_600_000;
 
 /// Returns whether a column of a table is an instant. Lookup tables have another unit, and a view records its types.
@@ -67,8 +69,9 @@ pub(crate) fn with_instants(plan: LogicalPlan, names: &[&str]) -> Result<Logical
 /// If `expr` is the local hour, day or longer period of `event_time`, returns the width of the UTC buckets in which it is
 /// constant.
 pub(crate) fn local_step_ms(expr: &Expr) -> Option<i64> {
-    let routine = kernel::routine_of(expr)?;
     let Expr::ScalarFunction(call) = expr else { return None };
+    let text = call.args.first().filter(|_| call.name() == kernel::CALL)?.as_literal()?.try_as_str().flatten()?;
+    let routine: Routine = text.parse().ok()?;
     let time = match (&routine.operation, &call.args[1..]) {
         (Operation::Cast(Type::Date), [time]) => time,
         (Operation::Function(function), [Expr::Literal(unit, _), time]) if function.name == "date_trunc" => {
@@ -97,6 +100,18 @@ impl Typer<'_> {
     /// Returns whether DataFusion's functions, which see no zone, compute the right dates and fields of a time.
     pub(super) fn is_native_time(&self, ty: &SqlType) -> bool {
         ty.is_milliseconds() && (!ty.is_instant() || self.zone.is_utc())
+    }
+
+    /// Types [`LOCAL_BUCKET`]. A bucket of a `timestamptz` is in UTC, so the local gaps would be further rows.
+    pub(super) fn local_bucket(&self, bucket: &Typed) -> Result<Typed> {
+        if self.zone.is_utc() || !bucket.ty.is(Type::TimestampTz) {
+            return Ok(bucket.clone());
+        }
+        let message = format!(
+            "outside UTC, time_bucket_gapfill of a timestamptz needs a time zone: add timezone => '{}' or 'UTC'",
+            self.zone.name()
+        );
+        Err(failure(sqlstate::INVALID_PARAMETER_VALUE, message))
     }
 
     /// Types `time AT TIME ZONE zone`, or returns `None` if the usual rules apply.

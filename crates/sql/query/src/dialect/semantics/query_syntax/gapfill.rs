@@ -19,7 +19,7 @@ use super::{
     grouping::KEYS_MAX,
     tree::{self, error, unsupported},
 };
-use crate::dialect::syntax::spelled;
+use crate::dialect::{semantics::instants::LOCAL_BUCKET, syntax::spelled};
 
 const BUCKET: &str = "~bucket";
 
@@ -209,7 +209,7 @@ fn buckets(call: &Function, filter: Option<&Expr>, build: &Builder) -> Result<(E
             build.expr("time_bucket($1, $2, $3)", &[width, time, zone])?,
             build.expr("$1 AT TIME ZONE $2", &[&at, zone])?,
         ),
-        None => (build.expr("time_bucket($1, $2)", &[width, time])?, at),
+        None => (build.expr(&format!(r#""{LOCAL_BUCKET}"(time_bucket($1, $2))"#), &[width, time])?, at),
     };
     let series = r#"SELECT DISTINCT $4 AS "~bucket"
         FROM (SELECT unnest(generate_series(time_bucket($1, $2), $3, CAST($1 AS INTERVAL))) AS "~at") AS s WHERE $5"#;

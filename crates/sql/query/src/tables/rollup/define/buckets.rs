@@ -201,6 +201,8 @@ pub(super) fn tiers(first: Tier, options: &Options) -> Result<Vec<Tier>, DefineE
     }
     let spans = options.retention.iter().flatten().map(|span| match span.as_str() {
         "none" | "forever" => Ok(0),
+        // Arrow would read it as months.
+        span if span.parse::<f64>().is_ok() => Err(unmaintainable(format!("retention is {span:?}: it needs a unit"))),
         span => {
             let invalid = |problem| unmaintainable(format!("retention is {span:?}: {problem}"));
             galoo_proto::duration::refuse_ambiguous_unit(span).map_err(invalid)?;
