@@ -48,6 +48,10 @@ def correct(release: str, expected: dict[str, Any]) -> None:
                     for game in games:
                         if game.get("event_id_window_ms") == DAY_MS:
                             game["event_id_window_ms"] = 31 * DAY_MS
+    # The writes to a restored cluster define the game metrics again, whose minutes then have a zone.
+    for check in expected["restored_after"]:
+        if "FROM metric_minutes" in str(check["request"]):
+            check["result"] = [[minute.removesuffix("Z") + "Z", *counts] for minute, *counts in check["result"]]
     if release != "9544a2f":
         return
     # For a violated bound, `found` was the refused value at cluster version 2. It is now the stored value, if the cell
