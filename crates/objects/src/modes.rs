@@ -16,12 +16,12 @@ const STICKY: u32 = 0o1000;
 
 static INITIAL_UMASK: OnceLock<u32> = OnceLock::new();
 
-/// Who may read a local file.
+/// The users that may read a local file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readers {
     /// Only the user of the process, after [`make_new_files_private`].
     Owner,
-    /// Those whom the initial umask of the process admits.
+    /// The users that the initial umask of the process admits.
     Umask,
 }
 
