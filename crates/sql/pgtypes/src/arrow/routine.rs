@@ -11,8 +11,9 @@
 use std::{cmp::Ordering, fmt, str::FromStr, sync::Arc};
 
 use arrow::{
-    array::{ArrayRef, AsArray, Float64Array},
-    datatypes::{DataType, Float64Type},
+    array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, TimestampMillisecondArray},
+    compute::{max, min, take},
+    datatypes::{DataType, Float64Type, TimestampMillisecondType},
 };
 
 use super::{Builder, arithmetic, builder::represent, read};
@@ -92,7 +93,37 @@ impl Routine {
             }
             _ => {}
         }
-        self.evaluate_rows(args, rows, to)
+        self.evaluate_by_quarter_hour(args, rows, to).map_or_else(|| self.evaluate_rows(args, rows, to), Ok)
+    }
+
+    /// Computes the local hour, day or month of event times once for each quarter of an hour, instead of converting
+    /// each row to the zone. Returns `None` if that is not right, or not quicker.
+    fn evaluate_by_quarter_hour(&self, args: &[Argument], rows: usize, to: &DataType) -> Option<ArrayRef> {
+        const QUARTER_MS: i64 = 900_000;
+
+        let is_step_function = match &self.operation {
+            Operation::Function(function) => ["date_trunc", "date_part", "extract"].contains(&function.name),
+            operation => matches!(operation, Operation::Cast(Type::Date)),
+        };
+        let mut columns = args.iter().enumerate().filter(|(_, arg)| is_step_function && !arg.is_scalar);
+        let (position, column) = columns.next().filter(|_| columns.next().is_none())?;
+        let times = column.array.as_primitive_opt::<TimestampMillisecondType>()?;
+        let quarters = min(times)?.div_euclid(QUARTER_MS)..max(times)?.div_euclid(QUARTER_MS) + 1;
+        let count = usize::try_from(quarters.end - quarters.start).ok().filter(|count| *count <= rows / 4)?;
+
+        // A result that is the same at both ends of a quarter does not change between them.
+        let at = |offset_ms: i64| {
+            let ends = quarters.clone().map(|quarter| quarter.saturating_mul(QUARTER_MS).saturating_add(offset_ms));
+            let ends = TimestampMillisecondArray::from_iter_values(ends).with_data_type(times.data_type().clone());
+            let mut args = args.to_vec();
+            args[position].array = Arc::new(ends);
+            self.evaluate_rows(&args, count, to).ok()
+        };
+        let results = at(0).filter(|first| at(QUARTER_MS - 1).is_some_and(|last| *last == **first))?;
+
+        // The value under a null is arbitrary, and `take` ignores it.
+        let indices: Int64Array = times.unary(|time| time.div_euclid(QUARTER_MS) - quarters.start);
+        take(&results, &indices, None).ok()
     }
 
     fn evaluate_rows(&self, args: &[Argument], rows: usize, to: &DataType) -> Result<ArrayRef> {
@@ -225,6 +256,38 @@ impl FromStr for Routine {
 mod tests {
     use super::*;
     use crate::function_names;
+
+    /// St John's changed its clocks at 00:01 on 7 November 2010, and Lord Howe changes them by half an hour.
+    #[test]
+    fn quarter_hours_give_the_results_of_single_rows() {
+        let text =
+            |text: &str| Argument { array: Arc::new(arrow::array::StringArray::from(vec![text])), is_scalar: true };
+        let times = |from_ms: i64| {
+            let times = (0..4_000).map(|row| (row % 7 > 0).then_some(from_ms + row * 7_919 % 4_000 * 61_001));
+            Argument { array: Arc::new(times.collect::<TimestampMillisecondArray>()), is_scalar: false }
+        };
+        let instant = DataType::Timestamp(arrow::datatypes::TimeUnit::Millisecond, None);
+        let mut shortcuts = 0;
+        for zone in ["America/St_Johns", "Australia/Lord_Howe", "Asia/Kathmandu", "America/Los_Angeles"] {
+            for from_ms in [1_289_000_000_000, 1_285_950_000_000, -100_000_000] {
+                for (call, unit, to) in [
+                    ("cast to date (", None, &DataType::Date32),
+                    ("date_trunc (text, ", Some("day"), &instant),
+                    ("date_trunc (text, ", Some("hour"), &instant),
+                    ("date_trunc (text, ", Some("minute"), &instant),
+                    ("date_part (text, ", Some("dow"), &DataType::Float64),
+                    ("date_part (text, ", Some("second"), &DataType::Float64),
+                ] {
+                    let routine: Routine = format!("{call}{}) {zone}", Type::TimestampTz).parse().unwrap();
+                    let args: Vec<_> = unit.map(text).into_iter().chain([times(from_ms)]).collect();
+                    let expected = routine.evaluate_rows(&args, 4_000, to).unwrap();
+                    assert_eq!(&routine.evaluate(&args, 4_000, to).unwrap(), &expected, "{routine} {unit:?}");
+                    shortcuts += usize::from(routine.evaluate_by_quarter_hour(&args, 4_000, to).is_some());
+                }
+            }
+        }
+        assert!(shortcuts >= 40, "{shortcuts} of the 48 hours and days were computed by quarter");
+    }
 
     #[test]
     fn every_function_is_identified_by_its_text() {
