@@ -63,6 +63,30 @@ def cell_ttl(binary):
         wait_until(lambda: expiry_after("recent:visits", "--increment", "1") > first, "the family's TTL to slide", 10)
         own = expiry_after("recent:wins", "1", "--ttl", "1d")
         expect_equal(expiry_after("recent:wins", "--increment", "1"), own, "a cell's own expiry in a family with a TTL")
+        expiry_after("recent:vip", "1", "--ttl", "never")
+        for change in (["--increment", "1"], ["--max", "9"], ["5", "--keep-expiry"], ["--increment", "1"]):
+            expect_equal(expiry_after("recent:vip", *change), None, f"a permanent cell after {change}")
+        cluster.cli("transact", "g", "--increment", "ann", "recent:vip", "1", "--increment", "bob", "recent:vip", "1")
+        expect_equal(expiry_after("recent:vip", "--increment", "1"), None, "a permanent cell after a transaction")
+        expect(expiry_after("recent:vip", "1") is not None, "a plain value stayed permanent")
+
+        # This cell has no expiry because it is older than its family's TTL.
+        expiry_after("later:visits", "1")
+        cluster.cli("family", "set", "--game", "g", "later", "--ttl", "30d")
+        expect(expiry_after("later:visits", "--increment", "1") is not None, "an older cell did not get the TTL")
+
+
+def text_score(binary):
+    """A leaderboard would ignore a number that is written as a string."""
+    with standalone(binary) as (cluster, api):
+        cluster.cli("leaderboard", "create", "--game", "g", "top", "--cell", "stats:score")
+
+        def status(cells):
+            return api.send("POST", "players/ann/mutate", {"mutations": mutations("put", cells)}).status_code
+
+        expect_equal([status({"stats:score": score}) for score in ("9000", "61.5", " -1")], [409] * 3, "text scores")
+        for cells in ({"stats:score": 9000}, {"stats:score": "banned"}, {"stats:build": "1.10"}):
+            expect_equal(status(cells), 200, f"the status of {cells}")
 
 
 def reordered_transaction(binary):
@@ -248,4 +272,12 @@ def violated_invariant(binary):
 
 
 if __name__ == "__main__":
-    run_scenarios(cell_ttl, reordered_transaction, timed_out_write, event_id_window, mistyped_names, violated_invariant)
+    run_scenarios(
+        cell_ttl,
+        text_score,
+        reordered_transaction,
+        timed_out_write,
+        event_id_window,
+        mistyped_names,
+        violated_invariant,
+    )

@@ -12,9 +12,9 @@
 //!           0x04 until u64 expires u64 Value       the same, for a value with an expiry time (since format 11)
 //! ```
 //!
-//! Integers are big-endian, `Value` is protobuf, and an expiry of 2^64 - 1 means never. A cell's visible values, up to
-//! its family's version limit, share one key without a version, so a single lookup finds them all. Values that leave
-//! this list (superseded or deleted) move to the history column family.
+//! Integers are big-endian, `Value` is protobuf, and an expiry of 2^64 - 1 means never, as does [`PERMANENT`]. A cell's
+//! visible values, up to its family's version limit, share one key without a version, so a single lookup finds them
+//! all. Values that leave this list (superseded or deleted) move to the history column family.
 //!
 //! Each engine row records the interval in which it is visible, so garbage collection can decide on a row without
 //! reading any other ([`is_readable`]). An expired value also hides all older values: a cell is gone once its newest
@@ -34,6 +34,14 @@ const EXPIRING: u8 = 4;
 
 /// The expiry time of a value that never expires.
 pub const NEVER: Hlc = Hlc(u64::MAX);
+
+/// The stored expiry of a cell's newest value, if a write exempted the cell from its family's TTL. Since format 14.
+/// Decoding turns it into [`NEVER`], and only [`CurrentCell::is_permanent`] tells the two apart.
+pub(crate) const PERMANENT: Hlc = Hlc(u64::MAX - 1);
+
+fn decoded_expiry(stored: u64) -> Hlc {
+    if stored == PERMANENT.0 { NEVER } else { Hlc(stored) }
+}
 
 /// Marks an expiry time as named for its cell, rather than derived from the TTL of the cell's family.
 ///
@@ -190,7 +198,7 @@ impl CurrentCell {
             if values.last().is_some_and(|newer| newer.at.0 <= at) {
                 return Err(malformed());
             }
-            values.push(Version { at: Hlc(at), expires: Hlc(expires), value: decode_value("cell", value)? });
+            values.push(Version { at: Hlc(at), expires: decoded_expiry(expires), value: decode_value("cell", value)? });
             rest = after;
         }
         Ok(Self { version: values[0].at, values })
@@ -206,9 +214,14 @@ impl CurrentCell {
         let expires = match row.first() {
             Some(&VALUE) => Some(NEVER),
             Some(&DELETED) => Some(Hlc(0)),
-            _ => take(VALUES, row).and_then(|(_, mut rest)| take_u64(&mut rest)).map(Hlc),
+            _ => take(VALUES, row).and_then(|(_, mut rest)| take_u64(&mut rest)).map(decoded_expiry),
         };
         expires.ok_or_else(|| Error::row("cell", "malformed"))
+    }
+
+    /// Returns whether an engine row has the mark [`PERMANENT`].
+    pub(crate) fn is_permanent(row: &[u8]) -> bool {
+        take(VALUES, row).and_then(|(_, mut rest)| take_u64(&mut rest)) == Some(PERMANENT.0)
     }
 }
 
@@ -311,6 +324,15 @@ mod tests {
 
     fn version(at: u64, expires: Hlc, value: i64) -> Version {
         Version { at: Hlc(at), expires, value: int(value) }
+    }
+
+    #[test]
+    fn a_permanent_cell_matches_its_golden_bytes_and_never_expires() {
+        let cell = |expires| CurrentCell { version: Hlc(2), values: vec![version(2, expires, -1)] };
+        let row = cell(PERMANENT).encode();
+        assert_eq!(row[..17], [3, 0, 0, 0, 0, 0, 0, 0, 2, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfe]);
+        assert!(CurrentCell::is_permanent(&row) && !CurrentCell::is_permanent(&cell(NEVER).encode()));
+        assert_eq!((CurrentCell::decode(&row).unwrap(), CurrentCell::expiry_of(&row).unwrap()), (cell(NEVER), NEVER));
     }
 
     #[test]

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     Result,
-    cell::{CurrentCell, Header, NEVER, PastVersion, Version, is_own_expiry, own_expiry},
+    cell::{CurrentCell, Header, NEVER, PERMANENT, PastVersion, Version, is_own_expiry, own_expiry},
     columns::{PreviousWrite, precise_kind, value_kind},
     engine::Family,
     key::{self, CellKey, Selection},
@@ -47,6 +47,8 @@ struct Draft {
     /// The size of the cell's key and row, or 0 if it is absent (deleted or expired). Replicas differ in whether an
     /// expired cell's row still exists.
     stored_bytes: u64,
+    /// Whether the stored cell is exempt from its family's TTL.
+    was_permanent: bool,
     /// The value after this command's mutations so far.
     value: Option<Value>,
     /// The retention of the new value, or `None` if the command has not changed the cell.
@@ -89,7 +91,7 @@ impl Draft {
         let newest = stored.first().filter(|newest| newest.expires > now);
         let stored_bytes = newest.map_or(0, |_| (cell.len() + row.len()) as u64);
         let value = newest.map(|newest| newest.value.clone());
-        Ok(Self { stored, stored_bytes, value, ..Self::default() })
+        Ok(Self { stored, stored_bytes, was_permanent: CurrentCell::is_permanent(row), value, ..Self::default() })
     }
 
     fn exists(&self) -> bool {
@@ -112,6 +114,11 @@ impl Draft {
         self.retention.map(|retention| retention.expires).or(self.live().map(|newest| newest.expires))
     }
 
+    /// Returns whether the cell is exempt from its family's TTL after this command's mutations so far.
+    fn is_permanent(&self) -> bool {
+        self.retention.map_or(self.was_permanent, |retention| retention.is_permanent)
+    }
+
     /// Turns the write of a value that has already expired into a deletion.
     fn delete_if_expired(&mut self, now: Hlc) {
         if let Some(retention) = self.retention.filter(|retention| retention.expires <= now) {
@@ -127,7 +134,7 @@ impl Draft {
 
     /// Returns the change to write, if any. Deleting an absent cell changes nothing.
     fn changed(self, cell: Vec<u8>, now: Hlc) -> Option<ChangedCell> {
-        let CellRetention { versions_max, expires } = self.retention?;
+        let CellRetention { versions_max, expires, is_permanent } = self.retention?;
         if self.value.is_none() && !self.exists() {
             return None;
         }
@@ -135,7 +142,8 @@ impl Draft {
         let standing = |old: &Version| Some(Standing { score: Score::of(&old.value)?, achieved_ms: old.at.millis() });
         let replaced = self.stored.first().and_then(standing);
         let mut row = CurrentCell { version: now, values: Vec::new() };
-        row.values.extend(self.value.map(|value| Version { at: now, expires, value }));
+        let stored_expiry = if is_permanent { PERMANENT } else { expires };
+        row.values.extend(self.value.map(|value| Version { at: now, expires: stored_expiry, value }));
 
         // An older version stays in the row while the family's version limit allows. It moves to the history if the
         // cell was deleted, or if it or a newer stored version has expired.
@@ -151,7 +159,7 @@ impl Draft {
             }
         }
 
-        let expires = row.values.first().map(|newest| newest.expires);
+        let expires = row.values.first().map(|_| expires);
         Some(ChangedCell { cell, row: row.encode(), expires, stored_bytes: self.stored_bytes, superseded, replaced })
     }
 }
@@ -630,13 +638,22 @@ impl ApplyBatch {
         let names_expiry = mutation.ttl_ms.is_some() || mutation.expires_at_ms.is_some();
         let keeps_own = mutation.uses_own_expiry && !names_expiry;
         let existing = draft.expires().filter(|expires| {
-            mutation.keep_expiry || (keeps_own && (is_own_expiry(*expires) || retention.expires == NEVER))
+            let is_own = is_own_expiry(*expires) || draft.is_permanent() || retention.expires == NEVER;
+            mutation.keep_expiry || (keeps_own && is_own)
         });
         let named = mutation.expires_at_ms.map_or(retention.expires, Hlc::from_millis);
         let expires =
             existing.unwrap_or(if mutation.uses_own_expiry && names_expiry { own_expiry(named) } else { named });
         let has_stored_expiry = draft.retention.is_none() && existing.is_some_and(|existing| existing != NEVER);
-        draft.set(value.clone(), CellRetention { expires, ..retention });
+        // The mark enlarges the row, so a cell gets it only if its family has a TTL.
+        let is_permanent = match existing {
+            Some(_) => draft.is_permanent(),
+            None if mutation.uses_own_expiry && names_expiry && expires == NEVER => {
+                self.retention(&mutation.family, None).expires != NEVER
+            }
+            None => false,
+        };
+        draft.set(value.clone(), CellRetention { expires, is_permanent, ..retention });
         Ok((value, Effect { expires, has_stored_expiry, increment }))
     }
 

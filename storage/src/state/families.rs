@@ -40,6 +40,8 @@ pub(crate) struct CellRetention {
     pub(super) versions_max: usize,
     /// The expiry time of the new version.
     pub(crate) expires: Hlc,
+    /// Whether the cell is exempt from its family's TTL.
+    pub(super) is_permanent: bool,
 }
 
 impl ApplyBatch {
@@ -73,7 +75,7 @@ impl ApplyBatch {
         let ttl_ms = ttl_ms.or(declared.map(|declared| declared.ttl_ms)).filter(|ttl_ms| *ttl_ms > 0);
         let expires = ttl_ms.map_or(NEVER, |ttl_ms| Hlc::from_millis(self.hlc.millis().saturating_add(ttl_ms)));
         let versions_max = declared.map_or(1, |declared| declared.versions_max.max(1) as usize);
-        CellRetention { versions_max, expires }
+        CellRetention { versions_max, expires, is_permanent: false }
     }
 }
 
