@@ -26,12 +26,12 @@ if not DBT.exists():
     sys.exit(f"{DBT} was not found: run `make example-dbt`, which installs it")
 
 
-def dbt(node: Node, *arguments: str) -> None:
-    """Runs dbt in the node's copy of the project, and shows its output if it fails."""
+def dbt(node: Node, *arguments: str, zone: str = "UTC") -> None:
+    """Runs dbt in the node's copy of the project from a time zone, and shows its output if it fails."""
     host, port = node.addresses["pg"].split(":")
     # Settings of your own dbt projects must not reach this one.
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("DBT_", "GALOO_"))}
-    variables |= {"GALOO_PG_HOST": host, "GALOO_PG_PORT": port, "GALOO_GAME": GAME}
+    variables |= {"GALOO_PG_HOST": host, "GALOO_PG_PORT": port, "GALOO_GAME": GAME, "PGTZ": zone}
     note(" ".join(["dbt", *arguments]))
     project = node.directory / "project"
     result = subprocess.run([DBT, *arguments], cwd=project, env=variables, capture_output=True, text=True, timeout=900)
@@ -81,9 +81,9 @@ with (
     dbt(node, "build")
     check_models(sql, "after the first build", sold)
 
-    # Some players buy again, some do not, and some are new.
+    # Some players buy again, some do not, and some are new. A colleague in another time zone runs this build.
     sold += sell(sql, 1, range(30, 90))
-    dbt(node, "build")
+    dbt(node, "build", zone="America/Los_Angeles")
     check_models(sql, "after an incremental build", sold)
 
     erased = sold[0][0]

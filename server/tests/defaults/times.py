@@ -157,9 +157,10 @@ def check_rollups(cluster):
 
     gaps = """SELECT time_bucket_gapfill('1 day', event_time{}), count(*) FROM events
         WHERE event_time >= '2026-03-07 00:00Z' AND event_time < '2026-03-10 00:00Z' GROUP BY 1 ORDER BY 1"""
-    refused(tokyo, gaps.format(""), "timezone")
-    expect_equal(utc.run(gaps.format("")), logins_per_day("UTC"), "the filled days in UTC")
-    expect_equal(tokyo.run(gaps.format(", timezone => 'UTC'")), logins_per_day("UTC"), "the filled days in Tokyo")
+    for zone in ZONES:
+        for more in ("", ", timezone => 'UTC'"):
+            filled = session_in(api, zone).run(gaps.format(more))
+            expect_equal(filled, logins_per_day("UTC"), f"the filled days in {zone}{more}")
     refused(utc, rollup.format("short", "time_bucket('1 day', event_time)") + " WITH (retention = '90')", "unit")
 
     for bucket in ("date_trunc('day', event_time)", "date_trunc('month', event_time)", "event_time::date"):
@@ -173,6 +174,31 @@ def check_rollups(cluster):
         for zone in ZONES:
             rows = session_in(api, zone).run(f"SELECT bucket, logins FROM {name} ORDER BY 1")
             expect_equal(rows, logins_per_day(days_zone), f"{name} in {zone}")
+
+
+def check_calendar(cluster):
+    """Los Angeles changes its clocks on 8 March and on 1 November."""
+    api = create_game(cluster, "calendar", LOGINS)
+    session = session_in(api, "America/Los_Angeles")
+    rolling = """SELECT count(*) OVER (ORDER BY moment RANGE BETWEEN interval '{}' PRECEDING AND CURRENT ROW)
+        FROM unnest(ARRAY[{}]::timestamptz[]) AS moments (moment) ORDER BY moment"""
+    spring, autumn = "'2026-03-07', '2026-03-08', '2026-03-09'", "'2026-10-31', '2026-11-01', '2026-11-02'"
+    session.check(
+        (rolling.format("1 day", spring), [(1,), (2,), (2,)]),
+        (rolling.format("1 day", autumn), [(1,), (2,), (2,)]),
+        (rolling.format("24 hours", autumn), [(1,), (2,), (1,)]),
+        (rolling.format("1 month", "'2026-10-15', '2026-11-15'"), [(1,), (2,)]),
+    )
+    refused(session, rolling.format("1 day 1 hour", autumn), "hours")
+    refused(session, rolling.format("1 day", "'2026-11-01 01:30-07', '2026-11-01 01:10-08'"), "repeats")
+
+    first = "SELECT min(time_bucket('1 day', event_time, {})) FROM events"
+    for argument in ("origin => '2026-01-01 01:00Z'", "'2026-01-01 01:00Z'", "'1 hour'"):
+        session.check((first.format(argument), [(datetime(2026, 3, 7, 1, tzinfo=UTC),)]))
+
+    exclude = "CREATE GAME METRICS WITH (exclude = 'event_time < ''2026-03-08{}'' ')"
+    refused(session, exclude.format(""), "zone")
+    session.check((exclude.format(" 00:00Z"), "CREATE GAME METRICS"))
 
 
 def check_metrics(cluster):
@@ -196,6 +222,7 @@ def timestamptz(binary):
         check_comparisons(cluster)
         check_writes(cluster)
         check_rollups(cluster)
+        check_calendar(cluster)
         check_metrics(cluster)
 
 

@@ -94,9 +94,12 @@ fn third_party_clients_work_unmodified() {
     let Some(python) = python_that_can("clients", needed) else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let server = server_with_events(dir.path());
-    let mut command = Command::new(&python);
-    command.args([SCRIPT, &server.pg().port().to_string(), &server.grpc().port().to_string(), QUERIES]);
-    run(command);
+    for zone in ["UTC", "America/Los_Angeles"] {
+        let mut command = Command::new(&python);
+        command.args([SCRIPT, &server.pg().port().to_string(), &server.grpc().port().to_string(), QUERIES]);
+        command.env("PGTZ", zone);
+        run(command);
+    }
 }
 
 /// `COPY` exports each row exactly once to a directory partitioned by day, in every format, even if the export is

@@ -24,6 +24,22 @@ static UTC: &Zone = &Zone::UTC;
 
 const NO_OFFSET: crate::Interval = crate::Interval { months: 0, days: 0, micros: 0 };
 
+/// Returns the local time by which a window measures a frame of days. Fails in the hour before the clocks go back,
+/// whose times would sort among those of the next hour.
+fn wall_clock<'a>(call: &Call<'a>) -> Result<Value<'a>> {
+    let instant = call.timestamp(0)?;
+    let local = call.zone.to_local(instant)?;
+    if call.zone.to_utc(local)? != instant {
+        let message = format!(
+            "a RANGE frame of days cannot order the times of an hour that {} repeats; order it by the day, or give it \
+             in hours",
+            call.zone.name()
+        );
+        return Err(crate::Error::new(crate::sqlstate::FEATURE_NOT_SUPPORTED, message));
+    }
+    stamp(Ok(local))
+}
+
 /// Returns every overload of the date and time operators and functions.
 pub fn functions() -> impl Iterator<Item = &'static Function> {
     [OPERATORS, POSTGRES, TIMESCALE, PRESTO].into_iter().flatten()
@@ -84,6 +100,7 @@ static POSTGRES: &[Function] = &[
     f("date_bin", &[Interval, TimestampTz, TimestampTz], TimestampTz, date_bin),
     f("timezone", &[Text, Timestamp], TimestampTz, |c| stamp(zone(c, 0)?.to_utc(c.timestamp(1)?))),
     f("timezone", &[Text, TimestampTz], Timestamp, |c| stamp(zone(c, 0)?.to_local(c.timestamp(1)?))),
+    f("time.wall_clock", &[TimestampTz], Timestamp, wall_clock),
     f("timezone", &[Interval, Timestamp], TimestampTz, |c| {
         stamp(subtract(c.timestamp(1)?, zone_offset(c.interval(0)?)?, UTC))
     }),

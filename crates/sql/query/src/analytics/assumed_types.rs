@@ -5,7 +5,7 @@
 //! definition only, the `events` table behaves as if the property had been declared. A declared type is never replaced.
 //! An ordinary query assumes only that a text column with numbers is numeric where it computes with it, compares it
 //! with a number or takes its extreme, and that a float column with strings is text where it only tells its values
-//! apart. All queries but rollups read the columns of cells in that way too.
+//! apart. All queries but rollups read the columns of cells and of rollups in that way too.
 //!
 //! The first guess comes from the syntax ([`usage`]), and the planner decides whether a guess is valid. Nothing is
 //! stored for a view or an alert, so each read follows the values of its snapshot. A rollup stores the types in its
@@ -59,7 +59,7 @@ pub(crate) type Types = BTreeMap<String, ColumnType>;
 #[derive(Clone, Default)]
 pub(crate) struct AssumedTypes {
     properties: Arc<Mutex<Option<Types>>>,
-    /// The names of the mixed columns of cells that are read as numbers.
+    /// The names of the mixed columns of cells and rollups that are read as numbers.
     cells: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -189,7 +189,7 @@ pub(crate) fn has_values(catalog: &Catalog, name: &str) -> bool {
 
 /// Returns whether `written` differs from `existing` only in case and underscores, by one letter, or by two swapped
 /// ones. Names that differ in a digit, such as `slot1` and `slot2`, are distinct, and so are very short ones.
-fn is_likely_meant(written: &str, existing: &str) -> bool {
+pub fn is_likely_meant(written: &str, existing: &str) -> bool {
     /// The length from which one letter is more likely a slip than a difference.
     const LENGTH_MIN: usize = 5;
     let plain = |name: &str| name.to_lowercase().replace('_', "");

@@ -24,7 +24,7 @@ mod tests;
 
 use datafusion::{
     prelude::SessionContext,
-    sql::sqlparser::{keywords::Keyword, tokenizer::Token},
+    sql::sqlparser::{ast::Expr, keywords::Keyword, tokenizer::Token},
 };
 use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
 
@@ -126,6 +126,14 @@ impl Parsed {
         };
         syntax::end(&mut parser)?;
         Ok(Some(parsed))
+    }
+}
+
+/// Returns the expressions among the options of `sql`, if it creates or alters the game metrics.
+pub(crate) fn expressions(sql: &str) -> Vec<Expr> {
+    match Parsed::of(sql) {
+        Ok(Some(Parsed::Create(changes) | Parsed::Alter(changes))) => changes.expressions(),
+        _ => Vec::new(),
     }
 }
 

@@ -33,9 +33,10 @@ use galoo_storage::{
 use crate::{EventsTable, RollupTable, StateTable, tables::events::column_name};
 
 /// The functions that compare their arguments by order.
-const ORDERING: [&str; 4] = ["min", "max", "least", "greatest"];
+const ORDERING: [&str; 5] = ["min", "max", "least", "greatest", "pg_percentile_disc"];
 /// The functions that return one of their arguments.
-const PRESERVING: [&str; 12] = [
+const PRESERVING: [&str; 13] = [
+    "pg_percentile_disc",
     "min",
     "max",
     "least",
@@ -146,7 +147,7 @@ pub(crate) struct NumericUses {
     pub(crate) compared: BTreeSet<String>,
     /// The properties with numbers among their values that it compares with a number, or whose extreme it takes.
     pub(crate) mixed: BTreeSet<String>,
-    /// The same for the columns of cells.
+    /// The same for the columns of cells and of rollups.
     pub(crate) cells: BTreeSet<String>,
     /// The float properties with strings among their values that it tests or groups by equality.
     equated: BTreeSet<String>,
@@ -235,19 +236,19 @@ fn trace(plan: &LogicalPlan, findings: &mut Findings) -> Traced {
         }
     };
     let mut text_keys: Vec<TypeWarning> = Vec::new();
-    if let LogicalPlan::Sort(sort) = plan {
-        text_keys.extend(keys(&sort.expr).filter_map(of_text));
-    }
+    let sort_keys = match plan {
+        LogicalPlan::Sort(sort) => sort.expr.as_slice(),
+        LogicalPlan::Distinct(Distinct::On(on)) => on.sort_expr.as_deref().unwrap_or_default(),
+        _ => &[],
+    };
+    text_keys.extend(keys(sort_keys).filter_map(of_text));
+    keys(sort_keys).for_each(|key| warn(Comparison::Order, key));
     match plan {
-        LogicalPlan::Sort(sort) => keys(&sort.expr).for_each(|key| warn(Comparison::Order, key)),
         LogicalPlan::Aggregate(all) => all.group_expr.iter().for_each(|key| warn(Comparison::Equality, key)),
         LogicalPlan::Distinct(Distinct::All(_)) => {
             traced.iter().for_each(|(column, _)| warn(Comparison::Equality, &Expr::Column(column.clone())));
         }
-        LogicalPlan::Distinct(Distinct::On(on)) => {
-            on.on_expr.iter().for_each(|key| warn(Comparison::Equality, key));
-            keys(on.sort_expr.as_deref().unwrap_or_default()).for_each(|key| warn(Comparison::Order, key));
-        }
+        LogicalPlan::Distinct(Distinct::On(on)) => on.on_expr.iter().for_each(|key| warn(Comparison::Equality, key)),
         _ => {}
     }
     let input_schema = merge_schema(&plan.inputs());
@@ -309,7 +310,10 @@ fn of_scan(scan: &TableScan, findings: &mut Findings) -> Traced {
         return trace(&view, findings).into_iter().map(|(inner, warning)| (column(&inner.name), warning)).collect();
     }
     let Ok(table) = source_as_provider(&scan.source) else { return Traced::new() };
-    findings.warnings.extend(table.downcast_ref::<RollupTable>().and_then(RollupTable::warning));
+    if let Some(rollup) = table.downcast_ref::<RollupTable>() {
+        findings.warnings.extend(rollup.warning());
+        return rollup.mixed_columns().map(|name| (column(name), TypeWarning::of_cell(name))).collect();
+    }
     if let Some(state) = table.downcast_ref::<StateTable>() {
         return state.mixed_columns().map(|name| (column(name), TypeWarning::of_cell(name))).collect();
     }

@@ -241,7 +241,9 @@ impl GameTables {
             let (rollup, drift) =
                 Drift::with_entities(&shards, rollup, catalog, Some(prefixes.as_slice())).map_err(external)?;
             let table = RollupTable::new(shards, rollup, tier, self.cache.clone()).with_drift(drift);
-            let mut table = table.without_entities(prefixes);
+            let table =
+                table.with_mixed_columns(|| self.layouts.catalog(&self.snapshot.shards), &self.assumed.numeric_cells());
+            let mut table = table.map_err(external)?.without_entities(prefixes);
             table.instants = stored.zoned_columns.into();
             return Ok(Some(Arc::new(if as_of.is_some() { table.mark_historical() } else { table })));
         }

@@ -8,6 +8,7 @@ pub mod statement;
 
 use std::{
     borrow::Cow,
+    collections::BTreeSet,
     ops::Range,
     sync::{
         Arc,
@@ -42,13 +43,14 @@ use galoo_storage::{
         read::{Edges, Parts, RollupRows, Slice, cache::RollupCache},
     },
     scan::{DECIMAL, ReadStats},
-    view::{CancelCheck, Ids, View},
+    view::{CancelCheck, Catalog, Ids, View},
 };
 
 use crate::{
     omissions::Omissions,
     optimizer::pushdown,
     tables::{provider_methods::forward_scan, scan::TableExec, stream::Partition},
+    type_warnings::TypeWarning,
 };
 
 /// Maximum number of rows in a batch.
@@ -77,6 +79,8 @@ pub struct RollupTable {
     mistyped: Arc<AtomicU64>,
     /// The ids whose rows the table shows, if it is grouped by player.
     ids: Ids,
+    /// The positions of the columns that hold the text of a mixed property.
+    mixed: Arc<[usize]>,
 }
 
 impl std::fmt::Debug for RollupTable {
@@ -141,12 +145,68 @@ impl RollupTable {
             time: None,
             mistyped: Arc::default(),
             ids: Ids::All,
+            mixed: Arc::default(),
         }
     }
 
     /// Makes reads fail where an outdated version would differ from the raw events.
     pub(crate) fn with_drift(self, drift: Drift) -> Self {
         Self { drift: Arc::new(drift), ..self }
+    }
+
+    /// Finds the columns whose text is that of a property with numbers, and reads those among `numeric` as numbers.
+    pub(crate) fn with_mixed_columns(
+        self,
+        catalog: impl FnOnce() -> galoo_storage::Result<Arc<Catalog>>,
+        numeric: &BTreeSet<String>,
+    ) -> galoo_storage::Result<Self> {
+        let definition = &self.rollup.newest;
+        let text_property = |shown: &OutputColumn| {
+            let operand = match shown {
+                OutputColumn::Group(index) => &definition.groups[*index].operand,
+                OutputColumn::Aggregate(index) => match &definition.aggregates[*index] {
+                    Aggregate::First(operand, _) | Aggregate::Last(operand, _) => operand,
+                    _ => return None,
+                },
+                OutputColumn::Bucket | OutputColumn::IsOther => return None,
+            };
+            let Operand::Property { name, column_type: ColumnType::Text } = operand else { return None };
+            Some(name)
+        };
+        let columns = definition.columns.iter().enumerate();
+        let texts: Vec<_> = columns.filter_map(|(at, (_, shown))| Some((at, text_property(shown)?))).collect();
+        if texts.is_empty() {
+            return Ok(self);
+        }
+
+        let catalog = catalog()?;
+        let mut fields = self.schema.fields().to_vec();
+        let mut mixed = Vec::new();
+        for (position, property) in texts {
+            let Some(entry) = catalog.get(property) else { continue };
+            if !TypeWarning::of(property, entry).is_some_and(|warning| warning.is_of_mixed_text()) {
+                continue;
+            }
+            let column_type = entry.profile().number_type();
+            if numeric.contains(fields[position].name()) {
+                let as_number = Operand::Property { name: property.clone(), column_type };
+                fields[position] = Arc::new(Field::new(fields[position].name(), operand_type(&as_number), true));
+            }
+            mixed.push(position);
+        }
+        Ok(Self { mixed: mixed.into(), schema: Arc::new(Schema::new(fields)), ..self })
+    }
+
+    /// Iterates over the names of the mixed columns that are read as text.
+    pub(crate) fn mixed_columns(&self) -> impl Iterator<Item = &str> {
+        let fields = self.mixed.iter().map(|position| self.schema.field(*position));
+        fields.filter(|field| field.data_type().is_string()).map(|field| field.name().as_str())
+    }
+
+    /// Iterates over the mixed columns that are read as numbers. Their other values are null.
+    fn numeric_columns(&self) -> impl Iterator<Item = &(String, OutputColumn)> {
+        let numeric = self.mixed.iter().filter(|position| !self.schema.field(**position).data_type().is_string());
+        numeric.map(|position| &self.rollup.newest.columns[*position])
     }
 
     /// Hides the rows of the ids with one of `prefixes`, if the rollup is grouped by player.
@@ -204,6 +264,7 @@ impl RollupTable {
         // Outdated versions sort their groups by other types, and decimals are sorted by their text.
         let is_sorted = definition.groups_max.is_none()
             && self.drift.is_empty()
+            && self.numeric_columns().next().is_none()
             && self.rollup.earlier.iter().all(|version| version.groups == definition.groups);
         let types = definition.groups.iter().map(|group| group.operand.column_type());
         let groups = types.take_while(|column_type| is_sorted && *column_type != Some(ColumnType::Decimal)).count();
@@ -251,6 +312,8 @@ impl RollupTable {
         }
         let buckets = self.rollup.newest.tiers[self.tier].starts_of(buckets);
         let ordering = self.ordering(&shown, &schema);
+        let is_lenient = |shown: &OutputColumn| self.numeric_columns().any(|(_, numeric)| numeric == shown);
+        let are_lenient: Vec<bool> = shown.iter().map(is_lenient).collect();
         let reads = Arc::new(ReadStats::default());
         let views = self.views.iter().map(|view| view.clone().counting(reads.clone())).collect();
         let (table, wanted) = (Self { views, ..self.clone() }, schema.clone());
@@ -272,6 +335,7 @@ impl RollupTable {
                 let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
                 let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?.reading(stored);
                 all.push(Batches {
+                    are_lenient: are_lenient.clone(),
                     definition,
                     drift: table.drift.clone(),
                     ids: table.ids.clone(),
@@ -337,6 +401,8 @@ struct Batches {
     ids: Ids,
     /// The projected columns, or `None` for those that only later versions have.
     shown: Vec<Option<OutputColumn>>,
+    /// Whether each column is null where its type cannot hold the value.
+    are_lenient: Vec<bool>,
     schema: SchemaRef,
     rows: RollupRows,
     /// The number of values that an expression could not convert, in the rows of all versions so far.
@@ -362,7 +428,7 @@ impl Batches {
             if filtered_group.is_some_and(|index| matches!(&groups[index], Value::Text(id) if !self.ids.contains(id))) {
                 continue;
             }
-            for (column, shown) in columns.iter_mut().zip(&self.shown) {
+            for ((column, shown), is_lenient) in columns.iter_mut().zip(&self.shown).zip(&self.are_lenient) {
                 let Some(shown) = shown else {
                     column.append_null();
                     continue;
@@ -382,8 +448,10 @@ impl Batches {
                         },
                     },
                 };
-                if !fits {
-                    return Err(self.drift.unreadable(&self.definition));
+                match fits {
+                    true => {}
+                    false if *is_lenient => column.append_null(),
+                    false => return Err(self.drift.unreadable(&self.definition)),
                 }
             }
             count += 1;

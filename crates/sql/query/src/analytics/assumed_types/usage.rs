@@ -13,8 +13,8 @@ use datafusion::sql::sqlparser::ast::{
 use crate::{dialect::syntax::spelled, tables::events::property_name, visit::visit_tree};
 
 /// The functions whose arguments are numbers.
-const NUMERIC: &str = "sum avg approx_quantile number_bucket median stddev stddev_pop stddev_samp variance var_pop \
-    var_samp corr abs sign round trunc ceil ceiling floor sqrt exp ln log log10 power pow mod";
+const NUMERIC: &str = "sum avg approx_quantile approx_percentile number_bucket median stddev stddev_pop stddev_samp \
+    variance var_pop var_samp corr abs sign round trunc ceil ceiling floor sqrt exp ln log log10 power pow mod";
 /// The functions that return one of their arguments.
 const PRESERVING: &str = "min max least greatest coalesce nullif any_value first_value last_value";
 /// The numeric types, as the first word of a cast's target.
@@ -113,6 +113,10 @@ impl Usages {
     fn note_call(&mut self, call: &Function) {
         let arguments = arguments(call);
         self.note_all(call.filter.as_deref(), Usage::Bool);
+        let ordered = if is_one_of(call, "percentile_cont") { Usage::Number } else { Usage::Ordered };
+        if is_one_of(call, "percentile_cont percentile_disc") {
+            self.note_all(call.within_group.iter().map(|key| &key.expr), ordered);
+        }
         if is_one_of(call, "number_bucket") && arguments.first().is_some_and(|width| width.to_string().contains('.')) {
             self.note_all(arguments, Usage::Fraction);
         } else if is_one_of(call, NUMERIC) {

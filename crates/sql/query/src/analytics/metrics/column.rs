@@ -61,7 +61,8 @@ fn with_paths(events: &EventsTable, mut expr: Expr, typed: &dyn Fn(String) -> St
     Ok(syntax::text_of(&expr))
 }
 
-fn expression(value: &str) -> Option<Expr> {
+/// Parses the value of an option, if it is an SQL expression.
+pub(super) fn expression(value: &str) -> Option<Expr> {
     let mut parser = syntax::parser(value).ok()?;
     let expr = parser.parse_expr().ok()?;
     (parser.peek_token().token == Token::EOF).then_some(expr)

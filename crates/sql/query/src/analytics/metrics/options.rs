@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use arrow::{compute::kernels::cast_utils::parse_interval_month_day_nano, datatypes::Schema};
 use datafusion::sql::sqlparser::{
+    ast::Expr,
     keywords::Keyword,
     parser::{IsOptional, Parser},
 };
@@ -161,6 +162,11 @@ impl Changes {
             None => Ok(()),
             Some(_) => Err(DefineError::Syntax(format!("option {name:?} specified more than once"))),
         }
+    }
+
+    /// Returns the values that are SQL expressions.
+    pub(super) fn expressions(&self) -> Vec<Expr> {
+        self.0.values().flatten().filter_map(|value| column::expression(value)).collect()
     }
 
     /// Returns the options that the statement names.

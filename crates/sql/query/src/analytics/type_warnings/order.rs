@@ -8,7 +8,8 @@ use datafusion::{
     common::tree_node::{Transformed, TreeNode},
     error::Result,
     logical_expr::{
-        Distinct, Expr, LogicalPlan, Operator, SortExpr, binary_expr, expr_rewriter::NamePreserver, lit, try_cast, when,
+        Distinct, DistinctOn, Expr, LogicalPlan, Operator, SortExpr, binary_expr, expr_rewriter::NamePreserver, lit,
+        try_cast, when,
     },
 };
 
@@ -29,10 +30,14 @@ fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     let mut node = node;
     match &mut node {
-        LogicalPlan::Sort(sort) => expand(&mut sort.expr, 0, &traced)?,
-        // The first keys must remain those of `DISTINCT ON`.
-        LogicalPlan::Distinct(Distinct::On(on)) => {
-            on.sort_expr.iter_mut().try_for_each(|keys| expand(keys, on.on_expr.len(), &traced))?;
+        LogicalPlan::Sort(sort) => expand(&mut sort.expr, &traced)?,
+        // The first keys must remain those of `DISTINCT ON`. The expanded keys distinguish the same values.
+        LogicalPlan::Distinct(Distinct::On(DistinctOn { on_expr, sort_expr: Some(keys), .. })) => {
+            let mut rest = keys.split_off(on_expr.len().min(keys.len()));
+            expand(keys, &traced)?;
+            expand(&mut rest, &traced)?;
+            *on_expr = keys.iter().map(|key| key.expr.clone()).collect();
+            keys.extend(rest);
         }
         LogicalPlan::Window(_) | LogicalPlan::Aggregate(_) => {
             return node.map_expressions(|expr| {
@@ -47,19 +52,19 @@ fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 
 fn rewrite_call(mut expr: Expr, traced: &Traced) -> Result<Transformed<Expr>> {
     match &mut expr {
-        Expr::WindowFunction(call) => expand(&mut call.params.order_by, 0, traced)?,
+        Expr::WindowFunction(call) => expand(&mut call.params.order_by, traced)?,
         // The key of an aggregate with `WITHIN GROUP` is its value, and `DISTINCT` may sort only by the argument.
         Expr::AggregateFunction(call) if !call.func.supports_within_group_clause() && !call.params.distinct => {
-            expand(&mut call.params.order_by, 0, traced)?;
+            expand(&mut call.params.order_by, traced)?;
         }
         _ => return Ok(Transformed::no(expr)),
     }
     Ok(Transformed::yes(expr))
 }
 
-/// Replaces each mixed column among `keys`, from the position `first` on, with three keys.
-fn expand(keys: &mut Vec<SortExpr>, first: usize, traced: &Traced) -> Result<()> {
-    for key in keys.split_off(first.min(keys.len())) {
+/// Replaces each mixed column among `keys` with three keys.
+fn expand(keys: &mut Vec<SortExpr>, traced: &Traced) -> Result<()> {
+    for key in std::mem::take(keys) {
         if !origin(&key.expr, traced).is_some_and(|warning| warning.is_of_mixed_text()) {
             keys.push(key);
             continue;

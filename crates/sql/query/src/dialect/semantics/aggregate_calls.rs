@@ -145,9 +145,12 @@ impl Typer<'_> {
     pub(super) fn window(&self, call: &WindowFunction, scope: &Scope) -> Result<Typed> {
         let mut args = self.expressions(&call.params.args, scope)?;
         let partitions = self.expressions(&call.params.partition_by, scope)?.into_iter();
+        let frame_key = |key: &SortExpr| {
+            Ok(key.with_expr(self.frame_key(self.expression(&key.expr, scope)?, &call.params.window_frame)?.expr))
+        };
         let params = WindowFunctionParams {
             partition_by: partitions.map(|key| Ok(self.sort_key(key)?.expr)).collect::<Result<_>>()?,
-            order_by: self.sort_keys(&call.params.order_by, scope)?,
+            order_by: call.params.order_by.iter().map(frame_key).collect::<Result<_>>()?,
             filter: self.filter(call.params.filter.as_deref(), scope)?,
             ..call.params.clone()
         };

@@ -13,15 +13,16 @@ use super::{
     coerce::common,
     compare::{comparison, needs_key, opposite_zero},
     conditional::{can_fail, lazy_case},
-    instants::{INSTANT, LOCAL_BUCKET},
+    instants::{FROM_SERIES, INSTANT, TO_SERIES},
     overloads::{choose, exactly, no_function, unsupported},
     types::{SqlType, Typed},
 };
 use crate::dialect::time_bucket;
 
 /// The functions that this module defines and that are in no registry.
-pub(super) const NAMES: [&str; 16] = [
-    LOCAL_BUCKET,
+pub(super) const NAMES: [&str; 17] = [
+    TO_SERIES,
+    FROM_SERIES,
     INSTANT,
     "if",
     "mod",
@@ -187,7 +188,7 @@ impl Typer<'_> {
             (INSTANT, [time]) if time.ty.is_milliseconds() => {
                 return Ok(Typed::new(time.expr.clone(), SqlType::new(Type::TimestampTz, time.ty.arrow.clone())));
             }
-            (LOCAL_BUCKET, [bucket]) => return self.local_bucket(bucket),
+            (TO_SERIES | FROM_SERIES, [time, bucket]) => return self.series_time(name, time.clone(), bucket),
             ("timezone", [zone, time]) => {
                 if let Some(local) = self.at_time_zone(zone, time)? {
                     return Ok(local);
@@ -241,6 +242,15 @@ impl Typer<'_> {
                 if zone.ty.is(Type::Text) || zone.as_text().is_some_and(is_zone_name) =>
             {
                 args[1] = self.coerce(time.clone(), Type::TimestampTz)?;
+            }
+            // Any other constant is an origin or an offset. The overloads would prefer to read it as a zone.
+            (time_bucket::NAME, [_, time, constant])
+                if time.ty.is(Type::TimestampTz)
+                    && let Some(text) = constant.as_text()
+                    && galoo_pgtypes::Zone::parse(text).is_err() =>
+            {
+                let is_origin = galoo_pgtypes::parse(text, Type::TimestampTz, self.zone).is_ok();
+                args[2] = self.coerce(constant.clone(), if is_origin { Type::TimestampTz } else { Type::Interval })?;
             }
             // Released versions also accept the patterns of `strftime`.
             ("to_char", [time, pattern])

@@ -6,11 +6,14 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
+use arrow::{
+    compute::kernels::cast_utils::parse_interval_month_day_nano,
+    datatypes::{DataType, Field, Schema, TimeUnit},
+};
 use datafusion::{
     catalog::TableProvider,
     error::Result,
-    logical_expr::{Expr, LogicalPlan},
+    logical_expr::{Expr, LogicalPlan, WindowFrame, WindowFrameBound, WindowFrameUnits},
 };
 use galoo_pgtypes::{
     Type, Zone,
@@ -29,8 +32,10 @@ use crate::RollupTable;
 pub(super) const MILLISECONDS: DataType = DataType::Timestamp(TimeUnit::Millisecond, None);
 /// The function that reads a stored time as an instant. Stored expressions of rollups call it.
 pub(crate) const INSTANT: &str = "time.instant";
-/// The function around a bucket of `time_bucket_gapfill` without a zone, whose gaps are filled in local time.
-pub(super) const LOCAL_BUCKET: &str = "time.local_bucket";
+/// The functions that convert a bound of `time_bucket_gapfill` without a zone to a `timestamp` of its series, and a
+/// member of the series to a bucket. They use only the type of their second argument, which is a bucket.
+pub(super) const TO_SERIES: &str = "time.to_series";
+pub(super) const FROM_SERIES: &str = "time.from_series";
 const HOUR_MS: i64 = 3_600_000;
 
 /// Returns whether a column of a table is an instant. Lookup tables have another unit, and a view records its types.
@@ -102,16 +107,39 @@ impl Typer<'_> {
         ty.is_milliseconds() && (!ty.is_instant() || self.zone.is_utc())
     }
 
-    /// Types [`LOCAL_BUCKET`]. A bucket of a `timestamptz` is in UTC, so the local gaps would be further rows.
-    pub(super) fn local_bucket(&self, bucket: &Typed) -> Result<Typed> {
-        if self.zone.is_utc() || !bucket.ty.is(Type::TimestampTz) {
-            return Ok(bucket.clone());
+    /// Types [`TO_SERIES`] or [`FROM_SERIES`]. The buckets of a `timestamptz` are in UTC, so its series must be too.
+    pub(super) fn series_time(&self, name: &str, time: Typed, bucket: &Typed) -> Result<Typed> {
+        let cast = |time, to: Type| self.explicit_cast(&to.to_string(), vec![time]);
+        let in_utc = |time| self.function("timezone", vec![Typed::constant("UTC"), time]);
+        match (name == TO_SERIES, bucket.ty.is(Type::TimestampTz) && !self.zone.is_utc()) {
+            (true, true) => in_utc(cast(time, Type::TimestampTz)?),
+            (true, false) => cast(time, Type::Timestamp),
+            (false, true) => in_utc(time),
+            (false, false) => Ok(time),
         }
-        let message = format!(
-            "outside UTC, time_bucket_gapfill of a timestamptz needs a time zone: add timezone => '{}' or 'UTC'",
-            self.zone.name()
-        );
-        Err(failure(sqlstate::INVALID_PARAMETER_VALUE, message))
+    }
+
+    /// Returns the sort key of a window. DataFusion's days have 24 hours, so a `RANGE` frame of days or months over a
+    /// `timestamptz` is measured in local time.
+    pub(super) fn frame_key(&self, key: Typed, frame: &WindowFrame) -> Result<Typed> {
+        if frame.units != WindowFrameUnits::Range || !key.ty.is(Type::TimestampTz) || self.zone.is_utc() {
+            return self.sort_key(key);
+        }
+        let offset = |bound: &WindowFrameBound| match bound {
+            WindowFrameBound::Preceding(value) | WindowFrameBound::Following(value) => {
+                parse_interval_month_day_nano(value.try_as_str().flatten()?).ok()
+            }
+            WindowFrameBound::CurrentRow => None,
+        };
+        let offsets: Vec<_> = [&frame.start_bound, &frame.end_bound].into_iter().filter_map(offset).collect();
+        if offsets.iter().all(|offset| (offset.months, offset.days) == (0, 0)) {
+            return self.sort_key(key);
+        }
+        if offsets.iter().any(|offset| offset.nanoseconds != 0) {
+            let message = "outside UTC, a RANGE frame of a timestamptz cannot mix days with hours; give it in hours";
+            return Err(failure(sqlstate::FEATURE_NOT_SUPPORTED, message));
+        }
+        self.function("time.wall_clock", vec![key])
     }
 
     /// Types `time AT TIME ZONE zone`, or returns `None` if the usual rules apply.

@@ -19,7 +19,10 @@ use super::{
     grouping::KEYS_MAX,
     tree::{self, error, unsupported},
 };
-use crate::dialect::{semantics::instants::LOCAL_BUCKET, syntax::spelled};
+use crate::dialect::{
+    semantics::instants::{FROM_SERIES, TO_SERIES},
+    syntax::spelled,
+};
 
 const BUCKET: &str = "~bucket";
 
@@ -195,9 +198,12 @@ fn buckets(call: &Function, filter: Option<&Expr>, build: &Builder) -> Result<(E
     }
 
     // The series is generated in local time, so that buckets of days follow daylight saving time.
+    let convert = |function: &str, time: &Expr| {
+        build.expr(&format!(r#""{function}"($1, (SELECT "{BUCKET}" FROM "~data"))"#), &[time])
+    };
     let local = |bound: &Expr| match zone {
         Some(zone) => build.expr("CAST($1 AS TIMESTAMPTZ) AT TIME ZONE $2", &[bound, zone]),
-        None => build.expr("CAST($1 AS TIMESTAMP)", &[bound]),
+        None => convert(TO_SERIES, bound),
     };
     let at = build::column("~at");
     let first = build::call("greatest", starts.into_iter().map(local).collect::<Result<_>>()?);
@@ -209,7 +215,7 @@ fn buckets(call: &Function, filter: Option<&Expr>, build: &Builder) -> Result<(E
             build.expr("time_bucket($1, $2, $3)", &[width, time, zone])?,
             build.expr("$1 AT TIME ZONE $2", &[&at, zone])?,
         ),
-        None => (build.expr(&format!(r#""{LOCAL_BUCKET}"(time_bucket($1, $2))"#), &[width, time])?, at),
+        None => (build.expr("time_bucket($1, $2)", &[width, time])?, convert(FROM_SERIES, &at)?),
     };
     let series = r#"SELECT DISTINCT $4 AS "~bucket"
         FROM (SELECT unnest(generate_series(time_bucket($1, $2), $3, CAST($1 AS INTERVAL))) AS "~at") AS s WHERE $5"#;

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator::{Minus, Plus},
-    DateTimeField, Expr, SelectItem,
+    DataType, DateTimeField, Expr, SelectItem, TimezoneInfo,
 };
 use galoo_pgtypes::{Type, Zone, parse};
 
@@ -37,7 +37,7 @@ pub(super) fn with_instants(sql: &str) -> Result<String, DefineError> {
     Ok(syntax::text_of(&expr))
 }
 
-/// Fails if `sql` defines a rollup with an expression that means something else in `zone` than in UTC.
+/// Fails if `sql` defines a rollup or metrics with an expression that means something else in `zone` than in UTC.
 pub fn check(sql: &str, zone: &Zone) -> Result<(), DefineError> {
     let visit = |expr: &Expr| match depends_on(expr, zone) {
         true => ControlFlow::Break(expr.to_string()),
@@ -54,7 +54,7 @@ pub fn check(sql: &str, zone: &Zone) -> Result<(), DefineError> {
             }
             _ => None,
         }),
-        _ => None,
+        _ => visit_expressions(&crate::metrics::expressions(sql), visit).break_value(),
     };
     let Some(expr) = found else { return Ok(()) };
     let name = zone.name();
@@ -72,6 +72,9 @@ fn is_instant(expr: &Expr) -> bool {
             let keeps_type = ["time_bucket", "date_trunc", "coalesce", "least", "greatest"].contains(&name.as_str());
             keeps_type && arguments(call).iter().any(|(_, argument)| is_instant(argument))
         }
+        Expr::Cast {
+            expr, data_type: DataType::Timestamp(_, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone), ..
+        } => is_instant(expr),
         Expr::BinaryOp { left, op: Plus | Minus, right } => is_instant(left) != is_instant(right),
         Expr::CompoundIdentifier(parts) => parts.last().is_some_and(|name| syntax::spelled(name) == "event_time"),
         other => is_column(other, "event_time"),
@@ -91,6 +94,7 @@ fn depends_on(expr: &Expr, zone: &Zone) -> bool {
         })
     };
     match expr {
+        Expr::Cast { data_type: DataType::Timestamp(_, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone), .. } => false,
         Expr::Cast { expr, .. } => is_instant(expr),
         Expr::Extract { field, expr, .. } => *field != DateTimeField::Epoch && is_instant(expr),
         Expr::BinaryOp { left, right, .. } => {
