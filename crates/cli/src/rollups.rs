@@ -147,6 +147,9 @@ async fn verify(request: VerifyRollupRequest, connection: &Connection) -> Result
             output::line(format_args!("skipped {skipped} buckets, starting with {first}, because {reason}"))?;
         }
     }
+    if response.buckets == 0 && response.skipped.is_some_and(|skipped| skipped > 0) {
+        return Err(Failure::Refused(format!("no bucket of {table} could be compared with the raw events")));
+    }
     if response.different == 0 {
         return Ok(());
     }

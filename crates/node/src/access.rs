@@ -97,8 +97,10 @@ pub struct Origin {
 /// An authenticated client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principal {
-    /// A client without credentials on a node that does not require them, or Galoo's own background work.
+    /// Galoo's own background work, or a request that the node has admitted by other means than a login.
     Trusted,
+    /// A client without credentials on a node that does not require them. The login ends once the node does.
+    Anonymous,
     /// The holder of a node or operator certificate.
     Certificate(CertificateRole),
     /// A user. The login ends when the user is dropped or its password changes.
@@ -117,7 +119,7 @@ pub enum Principal {
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Trusted => f.write_str("anonymous"),
+            Self::Trusted | Self::Anonymous => f.write_str("anonymous"),
             Self::Certificate(CertificateRole::Node) => f.write_str("node certificate"),
             Self::Certificate(CertificateRole::Operator) => f.write_str("operator certificate"),
             Self::User { name, .. } => write!(f, "user {name}"),
@@ -133,9 +135,14 @@ impl Principal {
         Self::User { name: user.name.as_str().into(), verifier_hash: verifier_hash(&user.verifier) }
     }
 
-    /// Returns whether the principal may do everything, regardless of the replicated metadata.
+    /// Returns whether the principal may do everything while its login lasts, regardless of the grants.
     pub fn is_unrestricted(&self) -> bool {
-        matches!(self, Self::Trusted | Self::Certificate(_))
+        matches!(self, Self::Trusted | Self::Anonymous | Self::Certificate(_))
+    }
+
+    /// Returns whether the login can end, so that a connection or a stream must repeat its check.
+    pub fn is_revocable(&self) -> bool {
+        !matches!(self, Self::Trusted | Self::Certificate(_))
     }
 
     /// Returns the claims of a game client.
@@ -181,7 +188,7 @@ fn any_permits(grants: &[Grant], permission: Permission<'_>) -> bool {
 /// Returns whether `principal` has `permission` in `meta`, or `None` if its credentials are no longer valid.
 fn decide(meta: &MetaState, principal: &Principal, permission: Permission<'_>) -> Option<bool> {
     match principal {
-        Principal::Trusted | Principal::Certificate(_) => Some(true),
+        Principal::Trusted | Principal::Anonymous | Principal::Certificate(_) => Some(true),
         Principal::User { name, verifier_hash: hash } => {
             meta.user(name).filter(|user| verifier_hash(&user.verifier) == *hash)?;
             Some(meta.access(Kind::User, name).is_none_or(|record| any_permits(&record.grants, permission)))
@@ -258,6 +265,9 @@ impl Access {
     /// [`NodeError::PermissionDenied`]; [`NodeError::Unauthenticated`] if the credentials have been revoked; or
     /// [`NodeError::Unavailable`] if the node cannot confirm within five seconds that its grants are current.
     pub async fn authorize(&self, principal: &Principal, permission: Permission<'_>) -> Result<(), NodeError> {
+        if *principal == Principal::Anonymous {
+            return self.local.admit_anonymous();
+        }
         if principal.is_unrestricted() {
             return Ok(());
         }
@@ -303,7 +313,7 @@ impl Access {
 
     /// Waits until `principal` no longer has `permission`, and returns the error that ends its stream or statement.
     pub async fn wait_until_revoked(&self, principal: &Principal, permission: Permission<'_>) -> NodeError {
-        if principal.is_unrestricted() {
+        if !principal.is_revocable() {
             return std::future::pending().await;
         }
         loop {

@@ -7,6 +7,7 @@ import secrets
 import socket
 import stat
 import struct
+import subprocess
 from unittest import mock
 
 import adbc_driver_flightsql.dbapi as flight
@@ -17,7 +18,7 @@ from confluent_kafka.admin import AdminClient
 from galoo_nodes import Cluster, expect, expect_equal, run_scenarios
 from galoo_nodes.backups import restore_copy, schedule, wait_for_archived_time
 from galoo_nodes.http_api import Api, client
-from galoo_nodes.sql import sql
+from galoo_nodes.sql import Session, sql
 from galoo_nodes.webhooks import SECRET
 
 PASSWORD = "example-password"
@@ -189,6 +190,35 @@ def data_ports(binary):
         expect_equal(serving(None), [], "the protocols that serve a client without credentials after a restart")
 
 
+def open_connections(binary):
+    """The first user ends the connections without credentials, except the session that creates it."""
+    with standalone(binary, "kafka", "redis") as (_, node), contextlib.ExitStack() as stack:
+        sockets = [socket.create_connection(("127.0.0.1", node.ports[name])) for name in ("kafka", "redis")]
+        sockets[0].sendall(struct.pack(">ihhihi", 14, 3, 1, 0, -1, -1))
+        sockets[1].sendall(b"SUBSCRIBE news\r\n")
+        command = [binary, "tail", "--game", "g", "--addr", node.grpc, "--from-start"]
+        tail = subprocess.Popen(command, stdout=subprocess.PIPE)
+        stack.callback(tail.kill)
+        expect(b"purchase" in tail.stdout.readline(), "the tail did not start")
+        stream = stack.enter_context(client().stream("GET", f"{node.url}/v1/games/g/events/stream?from=start"))
+        other, creator = Session(node), Session(node)
+        other.check(("SELECT count(*) FROM events", [(1,)]))
+
+        creator.check((f"CREATE USER root SUPERUSER PASSWORD '{PASSWORD}'", "CREATE ROLE"))
+        with contextlib.suppress(psycopg.OperationalError):
+            other.connection.execute("DELETE FROM events WHERE player_id = 'bob'")
+        expect(tail.wait(ACCESS_SECONDS_MAX) != 0, "the tail ended without an error")
+        expect("required" in stream.read().decode(), "the stream ended without its reason")
+        for connection in sockets:
+            connection.settimeout(ACCESS_SECONDS_MAX)
+            with connection, connection.makefile("rb") as responses:
+                responses.read()
+        creator.check(
+            (f"CREATE USER grafana PASSWORD '{PASSWORD}'", "CREATE ROLE"),
+            ("SELECT count(*) FROM events", [(1,)]),
+        )
+
+
 def file_modes(binary):
     """Only the node's user can read its data directory and its backups."""
     os.umask(0o022)
@@ -267,4 +297,13 @@ def foreign_host(binary):
 
 
 if __name__ == "__main__":
-    run_scenarios(explicit_operator, last_operator, data_ports, file_modes, anonymous_ids, webhook_paths, foreign_host)
+    run_scenarios(
+        explicit_operator,
+        last_operator,
+        data_ports,
+        open_connections,
+        file_modes,
+        anonymous_ids,
+        webhook_paths,
+        foreign_host,
+    )

@@ -81,6 +81,23 @@ def mixed_scores(binary):
                 (f"{players} WHERE score = 'n/a'", [("eve",)]),
             )
 
+        scores = "SELECT time_bucket('1 day', event_time) AS day, score, count(*) AS n FROM events GROUP BY 1, 2"
+        session.check((f"CREATE ROLLUP scores AS {scores}", "CREATE ROLLUP"))
+        session.check(("CREATE VIEW by_score AS SELECT score, sum(n) AS n FROM scores GROUP BY 1", "CREATE VIEW"))
+        ascending = [("5",), ("40",), ("900",), ("12000",), ("n/a",)]
+        for table in ("events", "players", "scores", "by_score"):
+            best = f"SELECT DISTINCT ON (one) score FROM (SELECT 1 AS one, score FROM {table}) AS all_scores"
+            session.check(
+                (f"SELECT score FROM {table} ORDER BY score", ascending),
+                (f"SELECT DISTINCT ON (score) score FROM {table} ORDER BY score", ascending),
+                (f"{best} ORDER BY one, score DESC", [("12000",)]),
+                (f"SELECT score FROM {table} WHERE score > 100 ORDER BY 1", [(900,), (12000,)]),
+                (f"SELECT min(score), max(score) FROM {table}", [(5, 12000)]),
+                (f"SELECT percentile_disc(0.75) WITHIN GROUP (ORDER BY score) FROM {table}", [(900,)]),
+                (f"SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY score) FROM {table}", [(470.0,)]),
+                (f"SELECT approx_percentile(score, 1) > 10000 FROM {table}", [(True,)]),
+            )
+
 
 def whole_float(binary):
     with game(binary) as (_, api, session):
@@ -118,6 +135,24 @@ def job_fraction(binary):
 
         session.check(("UPDATE players SET gold = round(gold * 1.4) WHERE player_id = 'ann'", "UPDATE 1"))
         expect_equal(cell(api, "ann", "stats:gold"), "4", "a value that the statement rounds")
+
+        large_id = 2**53 + 1
+        put(api, "ann", {"stats:friend": large_id})
+        for value in ("friend * 1.0", "friend::float8", "friend + 0.0"):
+            session.run(f"UPDATE players SET friend = {value} WHERE player_id = 'ann'")
+            expect_equal(cell(api, "ann", "stats:friend"), str(large_id), f"the cell after {value}")
+
+
+def early_commit(binary):
+    """A retry of a failed request must not store its events twice."""
+    with game(binary) as (_, _, session):
+        insert = "INSERT INTO events (player_id, event_type) VALUES ('ann', 'login')"
+        session.check(
+            (f"{insert}; SELECT 1 / 0", "22012"),
+            (f"{insert}; SELECT count(*) FROM events; SELECT 1 / 0", "40003"),
+            ("SELECT 1 / 0", "22012"),
+            ("SELECT count(*) FROM events", [(1,)]),
+        )
 
 
 def sql_idempotency_key(binary):
@@ -246,6 +281,7 @@ def similar_names(binary):
         refused(session, "CREATE VIEW revenue AS SELECT sum(item_price) FROM events", "itemPrice")
         rollup = "SELECT time_bucket('1 day', event_time) AS day, countyr, count(*) AS events FROM events GROUP BY 1, 2"
         refused(session, f"CREATE ROLLUP countries AS {rollup}", "country")
+        refused(session, "CREATE SINK swedes WHERE contry = 'se' TO FILES 'swedes'", "country")
         session.check(
             ("""UPDATE events SET "itemPrice" = 1, discount = 4 WHERE player_id = 'ann'""", "UPDATE 1"),
             ('SELECT sum("itemPrice"), sum(discount) FROM events', [(11, 4)]),
@@ -377,6 +413,7 @@ if __name__ == "__main__":
         mixed_scores,
         whole_float,
         job_fraction,
+        early_commit,
         sql_idempotency_key,
         copy_spellings,
         declared_bounds,

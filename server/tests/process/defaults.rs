@@ -27,6 +27,16 @@ fn mixed_scores_are_ordered_by_their_numbers() {
 }
 
 #[test]
+fn a_score_must_not_be_a_number_in_a_string() {
+    run("state", "text_score");
+}
+
+#[test]
+fn a_failed_request_reports_the_events_that_it_stored() {
+    run("queries", "early_commit");
+}
+
+#[test]
 fn a_whole_float_does_not_widen_a_column() {
     run("queries", "whole_float");
 }
@@ -184,6 +194,11 @@ fn the_last_operator_cannot_be_removed() {
 #[test]
 fn every_data_port_needs_credentials_once_a_user_exists() {
     run("exposure", "data_ports");
+}
+
+#[test]
+fn the_first_user_ends_the_connections_without_credentials() {
+    run("exposure", "open_connections");
 }
 
 #[test]

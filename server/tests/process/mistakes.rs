@@ -83,6 +83,12 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     node.assert_reports("game alter g --leader-zone mars", 3, "no node is in zone \"mars\"");
 
     node.run("family set --game g bag --versions 3 --track 1d", 0);
+    for line in
+        ["family alter --game g bag --ttl 30d", "family set --game g bag --track 1h", "family drop --game g bag"]
+    {
+        node.assert_reports(line, 3, "is protected");
+    }
+    node.run("game alter g --protected false", 0);
     let (family, stderr) = node.run("family alter --game g bag --ttl 30d", 0);
     assert!(family["versions"] == 3 && family["changes_retention_ms"] == 86_400_000 && stderr.is_empty(), "{family}");
     node.assert_reports("family alter --game g absent --ttl 30d", 3, "is not declared");
@@ -98,7 +104,6 @@ fn a_protected_game_refuses_a_drop_and_other_commands_state_their_loss() {
     let events = format!("[{}]", [r#"{"player_id":"bob","event_type":"e"}"#; 999].join(","));
     assert!(support::post(node.0.http(), "/v1/games/g/events", &events).starts_with("HTTP/1.1 200"));
     node.run("put --game g ann bag:gold 1", 0);
-    node.run("game alter g --protected false", 0);
     let script = "import os, pty, sys\n\
                   pid, terminal = pty.fork()\n\
                   if pid == 0: os.execv(sys.argv[1], sys.argv[1:])\n\

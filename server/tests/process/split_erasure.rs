@@ -99,6 +99,9 @@ fn the_receipt_and_verification_report_buckets_whose_events_expired() {
         let verified = galoo(&server, &["rollup", "verify", "--game", "g", name]);
         assert_eq!((&verified["buckets"], &verified["skipped"]), (&json!(1), &json!(1)), "{verified}");
         assert_eq!(query(&server, &format!("verify rollup {name}"))[0][5].as_deref(), Some("1"));
+        let (to, addr) = ((old_ms + 2 * DAY_MS).to_string(), server.grpc().to_string());
+        let expired = support::galoo(&["rollup", "verify", "--game", "g", name, "--to", &to, "--addr", &addr]);
+        assert_eq!(expired.status.code(), Some(3), "{expired:?}");
     }
     assert!(server.stop().success());
 }

@@ -278,8 +278,8 @@ impl Column {
         }
         match (DecimalMark::Point.read(cell), DecimalMark::Comma.read(cell)) {
             (Some(point), Some(comma)) if point != comma => Err(format!(
-                "the number {cell} in column {} is ambiguous; specify --decimal point to read it as {point}, or \
-                 --decimal comma to read it as {comma}",
+                "the number {cell} in column {} is ambiguous; write it without a separator of thousands, or run `galoo \
+                 import` with --decimal point to read it as {point}, or --decimal comma to read it as {comma}",
                 self.name
             )),
             (point, comma) => Ok(point.or(comma)),

@@ -103,7 +103,7 @@ impl Access {
     pub fn grants_of(&self, principal: &Principal) -> Vec<Grant> {
         let meta = self.local.meta();
         match principal {
-            Principal::Trusted | Principal::Certificate(_) => vec![Grant::operator()],
+            Principal::Trusted | Principal::Anonymous | Principal::Certificate(_) => vec![Grant::operator()],
             Principal::User { name, .. } => meta.effective_access(&Subject::new(Kind::User, name)).grants,
             Principal::Key(id) => {
                 let granted = meta.effective_access(&Subject::new(Kind::Key, id)).grants;

@@ -243,7 +243,7 @@ impl super::Security {
             None if self.is_enforced() => {
                 Err(NodeError::Unauthenticated("an API key or a user and password is required"))
             }
-            None => Ok(Principal::Trusted),
+            None => Ok(Principal::Anonymous),
         }
     }
 }

@@ -85,7 +85,7 @@ impl Access {
         self.authorize(&client.principal, Permission::Game(&request.game, Action::Write)).await?;
         let key_id = match &client.principal {
             Principal::Key(id) => id.to_string(),
-            Principal::Trusted | Principal::Certificate(_) => String::new(),
+            Principal::Trusted | Principal::Anonymous | Principal::Certificate(_) => String::new(),
             Principal::User { .. } | Principal::Player(_) => {
                 let reason = "a player token ends with the API key that issued it, so issue it with a key, not a user";
                 return Err(NodeError::InvalidRequest(reason.to_owned()));

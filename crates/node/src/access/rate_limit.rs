@@ -60,7 +60,10 @@ impl Access {
     pub fn limit_rate(&self, principal: &Principal, game: Option<&str>, operations: u64) -> Result<(), NodeError> {
         let own = match principal {
             Principal::Certificate(CertificateRole::Node) => return Ok(()),
-            Principal::Trusted | Principal::Certificate(CertificateRole::Operator) | Principal::Player(_) => None,
+            Principal::Trusted
+            | Principal::Anonymous
+            | Principal::Certificate(CertificateRole::Operator)
+            | Principal::Player(_) => None,
             Principal::User { name, .. } => Some((Kind::User, &**name)),
             Principal::Key(id) => Some((Kind::Key, &**id)),
         };

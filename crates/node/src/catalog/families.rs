@@ -13,11 +13,23 @@ use galoo_proto::{
 };
 use galoo_storage::view::View;
 
-use super::{declaration::Declaration, invariants::conserved_with_ttl};
+use super::{declaration::Declaration, games::protected_error, invariants::conserved_with_ttl};
 use crate::{Catalog, NodeError};
 
 fn drop_command(family: &FamilyDefinition) -> Body {
     Body::DropFamily(command::DropFamily { name: family.name.clone(), revision: family.revision })
+}
+
+/// Fails if the game is protected, and `new` would make a declared family keep its cells or its changes for less time.
+fn check_protection(meta: &MetaState, (game, id): (&str, GameId), new: &FamilyDefinition) -> Result<(), NodeError> {
+    let lifetime_ms = |family: &FamilyDefinition| if family.ttl_ms == 0 { u64::MAX } else { family.ttl_ms };
+    let is_shortened = meta
+        .family(id, &new.name)
+        .is_some_and(|old| lifetime_ms(new) < lifetime_ms(old) || new.changes_retention_ms < old.changes_retention_ms);
+    if is_shortened && meta.game(game).is_some_and(|record| record.protected) {
+        return Err(protected_error(game));
+    }
+    Ok(())
 }
 
 impl Declaration for FamilyDefinition {
@@ -57,6 +69,7 @@ impl Catalog {
             return Err(NodeError::InvalidRequest(format!("the families of game {game:?} cannot be tracked")));
         }
         let (meta, id) = self.read_latest_meta(game).await?;
+        check_protection(&meta, (game, id), &family)?;
         let had_ttl = meta.family(id, &family.name).is_some_and(|old| old.ttl_ms > 0);
         let mut rules = meta.game(game).into_iter().flat_map(|game| &game.invariants).flat_map(|all| &all.invariants);
         if let Some(rule) =
@@ -88,6 +101,8 @@ impl Catalog {
 
     /// Removes a family's declaration. Its cells remain.
     pub async fn drop_family(self: &Arc<Self>, game: &str, name: &str) -> Result<(), NodeError> {
+        let (meta, id) = self.read_latest_meta(game).await?;
+        check_protection(&meta, (game, id), &FamilyDefinition::undeclared(name))?;
         let drop = DropFamily { game: game.to_owned(), name: name.to_owned() };
         let change = meta_command::Body::DropFamily(drop);
         self.commit_and_propagate(game, name, change, |gone| vec![drop_command(gone)]).await?;

@@ -34,17 +34,23 @@ impl LocalNode {
         self.config().security.is_enforced() || (self.cluster_version() >= ClusterVersion::V5 && self.has_users())
     }
 
-    /// Returns the principal of a client that presents no key or password.
-    pub fn without_credentials(&self, protocol: &'static str, origin: Origin) -> Result<Principal, NodeError> {
-        let principal = self.config().security.without_credentials(origin)?;
-        if principal != Principal::Trusted || !self.has_users() {
-            return Ok(principal);
-        }
+    /// Fails if the node refuses clients without credentials. Their open connections repeat this check.
+    pub(crate) fn admit_anonymous(&self) -> Result<(), NodeError> {
         if self.requires_credentials() {
             return Err(NodeError::Unauthenticated(
                 "this cluster has users, so an API key or a user and password is required",
             ));
         }
+        Ok(())
+    }
+
+    /// Returns the principal of a client that presents no key or password.
+    pub fn without_credentials(&self, protocol: &'static str, origin: Origin) -> Result<Principal, NodeError> {
+        let principal = self.config().security.without_credentials(origin)?;
+        if principal != Principal::Anonymous || !self.has_users() {
+            return Ok(principal);
+        }
+        self.admit_anonymous()?;
         let mut clients = self.keyless_clients.0.lock().expect("keyless clients lock poisoned");
         if clients.len() < KEYLESS_CLIENTS_MAX {
             clients.insert((protocol, origin.ip));

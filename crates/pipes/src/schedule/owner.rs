@@ -9,7 +9,7 @@ use galoo_proto::pipes::{Owner, Pipe, Schedule, owner::Kind};
 /// Returns the owner of the schedules that `principal` creates, or `None` if it cannot own any.
 pub fn owner_of(principal: &Principal) -> Option<Owner> {
     let (kind, name): (Kind, &str) = match principal {
-        Principal::Trusted => (Kind::Anonymous, ""),
+        Principal::Trusted | Principal::Anonymous => (Kind::Anonymous, ""),
         Principal::Certificate(_) => (Kind::Certificate, ""),
         Principal::User { name, .. } => (Kind::User, &**name),
         Principal::Key(id) => (Kind::Key, &**id),

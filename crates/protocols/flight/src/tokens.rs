@@ -57,7 +57,9 @@ impl Tokens {
         let (name, verifier_hash) = match principal {
             Principal::User { name, verifier_hash } => (name.to_string(), verifier_hash.to_be_bytes().to_vec()),
             Principal::Key(id) => (id.to_string(), Vec::new()),
-            Principal::Trusted | Principal::Certificate(_) | Principal::Player(_) => return None,
+            Principal::Trusted | Principal::Anonymous | Principal::Certificate(_) | Principal::Player(_) => {
+                return None;
+            }
         };
         let expiry_s = (now_s + LIFETIME_S).min(login_s + LOGIN_LIFETIME_S);
         let claims = Claims { login_s, expiry_s, name, verifier_hash }.encode_to_vec();

@@ -51,7 +51,7 @@ pub(crate) async fn live(
             Err(error) => return error.into_response(),
         }
     } else {
-        Principal::Trusted
+        Principal::Anonymous
     };
     subscribe(context, client, principal, game, table, query).await.into_response()
 }

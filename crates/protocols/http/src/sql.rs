@@ -108,7 +108,7 @@ pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Router<Context> {
 /// Applies the login rule of the Postgres protocol: once a user exists, SQL needs credentials. The other routes need
 /// them only from cluster version 5 on. Returns the user name that a trusted client gave.
 pub(crate) fn log_in(node: &Node, client: &Client, headers: &HeaderMap) -> Result<Option<String>, ApiError> {
-    if client.principal != Principal::Trusted {
+    if client.principal != Principal::Anonymous {
         return Ok(None);
     }
     if node.meta().users().len() > 0 {

@@ -80,7 +80,7 @@ async fn serve(broker: &Broker, socket: &TcpStream, ip: IpAddr) -> Result<(), Cl
     let opened = async {
         let (mut stream, is_encrypted) = within(FIRST_REQUEST_TIMEOUT, socket::open(socket, security)).await?;
         if !broker.offers_sasl() {
-            let client = Client { principal: Principal::Trusted, protocol: PROTOCOL, ip };
+            let client = Client { principal: Principal::Anonymous, protocol: PROTOCOL, ip };
             return Ok((stream, client, Vec::new()));
         }
         let (client, consumed) = Login { node, stream: &mut *stream, ip, is_encrypted }.run().await?;

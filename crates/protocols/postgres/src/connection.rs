@@ -224,9 +224,9 @@ impl Connection {
 
     /// Queues an error for the client, and fails the transaction block or rolls back the implicit transaction.
     fn fail(&mut self, error: &SqlError) {
+        let error = self.session.fail(&mut self.objects, error.clone());
         self.end_call(error.status_code().into());
-        self.sender.outbox.error("ERROR", error);
-        self.session.fail(&mut self.objects);
+        self.sender.outbox.error("ERROR", &error);
         self.send_warnings();
     }
 

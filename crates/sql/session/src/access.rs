@@ -139,15 +139,15 @@ impl Access {
     /// Returns the value of `current_user`, which is `claimed` for a client without credentials.
     pub fn user_name(&self, claimed: &str) -> String {
         match self.principal() {
-            Principal::Trusted => claimed.to_owned(),
+            Principal::Trusted | Principal::Anonymous => claimed.to_owned(),
             Principal::User { name, .. } => name.to_string(),
             other => other.to_string(),
         }
     }
 
-    /// Returns the node and the principal, unless the client may do everything.
+    /// Returns the node and the principal, unless the client may do everything for as long as it is connected.
     fn restricted(&self) -> Option<(&Node, Principal)> {
-        Some((self.0.node.as_deref()?, Some(self.principal()).filter(|principal| !principal.is_unrestricted())?))
+        Some((self.0.node.as_deref()?, Some(self.principal()).filter(Principal::is_revocable)?))
     }
 
     /// Checks that the client has a role on `game`, whether or not it exists. The session ends if it loses that role.
@@ -233,10 +233,16 @@ impl Access {
         }
     }
 
-    /// Keeps the session logged in after it has set the password of user `name`, if that is its own user.
+    /// Keeps the session logged in after it has set the password of user `name`: that of its own user, or that of the
+    /// first user, whose creation ends the logins without credentials.
     async fn keep_login(&self, name: &str, verifier: &Verifier) {
         let (Some(node), client) = (&self.0.node, self.state().client.clone()) else { return };
-        if matches!(&client.principal, Principal::User { name: own, .. } if **own == *name)
+        let would_end = match &client.principal {
+            Principal::User { name: own, .. } => **own == *name,
+            Principal::Anonymous => node.local().cluster_version() >= galoo_proto::ClusterVersion::V5,
+            _ => false,
+        };
+        if would_end
             && let Ok(login) = node.access().begin_login(client.protocol, client.ip, name).await
             // An operator may have set yet another password in the meantime.
             && login.verifier == *verifier

@@ -132,7 +132,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Ends `responses` with an error when the permission is revoked.
     pub(super) fn guard<T: Send + 'static>(self, responses: Responses<T>) -> Responses<T> {
-        if self.client.principal.is_unrestricted() {
+        if !self.client.principal.is_revocable() {
             return responses;
         }
         Box::pin(stream::unfold(Some((self, responses)), |state| async move {

@@ -71,7 +71,7 @@ impl Logins {
             return Ok(LoginMethod::Key);
         }
         if !is_enforced && meta.users().len() == 0 {
-            return self.access(Principal::Trusted, ip).map(LoginMethod::Trust);
+            return self.access(Principal::Anonymous, ip).map(LoginMethod::Trust);
         }
         node.access().begin_login(PROTOCOL, ip, user).await.map(LoginMethod::Scram).map_err(|error| sql_error(&error))
     }

@@ -272,7 +272,7 @@ async fn execute(
         Kind::User(change) => {
             let change = change.as_ref().map_err(SqlError::clone)?.hashed();
             shared.backend.change_user(change.clone()).await?;
-            if let UserChange::Alter(name, password) = &change {
+            if let UserChange::Alter(name, password) | UserChange::CreateOperator(name, password) = &change {
                 identity.access.keep_login(name, &password.verifier()).await;
             }
             Ok(change.tag().to_owned())

@@ -165,9 +165,9 @@ impl<'a> Builder<'a> {
         if let Some(observed) = self.properties.iter().find(|observed| observed.name == name) {
             return Ok((name.to_owned(), Some(observed)));
         }
-        // A sink may precede its events, but a name that differs only in case would silently match none of them.
-        let similar =
-            self.properties.iter().map(|observed| &observed.name).find(|observed| observed.eq_ignore_ascii_case(name));
+        // A sink may precede its events, but a misspelt name would silently match none of them.
+        let mut names = self.properties.iter().map(|observed| &observed.name);
+        let similar = names.find(|observed| galoo_query::assumed_types::is_likely_meant(name, observed));
         match similar.or((written.value != column).then_some(&written.value)) {
             None => Ok((name.to_owned(), None)),
             Some(meant) => Err(SqlError::new(sqlstate::UNDEFINED_COLUMN, format!("column {column:?} does not exist"))

@@ -140,12 +140,19 @@ impl Session {
     }
 
     /// Handles the failure of a statement: fails the transaction block, or rolls back the implicit transaction.
-    pub fn fail(&mut self, objects: &mut dyn SessionObjects) {
+    ///
+    /// Returns the error for the client. It is 40003 if the request has stored events, which a retry would duplicate.
+    pub fn fail(&mut self, objects: &mut dyn SessionObjects, error: SqlError) -> SqlError {
         if self.is_in_block() {
             self.block = TransactionState::Failed;
-        } else {
-            self.roll_back(objects);
+            return error;
         }
+        let stored = self.discard(objects);
+        if stored == 0 {
+            return error;
+        }
+        let message = format!("{stored} events were stored and remain, but the request then failed: {}", error.message);
+        SqlError { code: sqlstate::STATEMENT_COMPLETION_UNKNOWN, message, ..error }
     }
 
     /// Finishes a request. Outside a transaction block, this closes all portals and commits the implicit transaction.
@@ -178,11 +185,16 @@ impl Session {
         committed
     }
 
-    /// Undoes the transaction's writes, settings and cursors.
-    pub(super) fn roll_back(&mut self, objects: &mut dyn SessionObjects) {
+    /// Undoes the transaction's writes, settings and cursors. Returns the number of its events that remain stored.
+    fn discard(&mut self, objects: &mut dyn SessionObjects) -> usize {
         objects.roll_back_cursors();
         self.lock_settings().roll_back();
-        let stored = self.lock_settings().writes().roll_back();
+        self.lock_settings().writes().roll_back()
+    }
+
+    /// Like [`Self::discard`], with a warning about the events that remain.
+    pub(super) fn roll_back(&mut self, objects: &mut dyn SessionObjects) {
+        let stored = self.discard(objects);
         if stored > 0 {
             self.warn(sqlstate::WARNING, &format!("{stored} events were stored before the rollback and remain"));
         }

@@ -79,10 +79,12 @@ impl UserChange {
         }
     }
 
-    /// Returns the statement with the new password of an existing user replaced by its verifier.
+    /// Returns the statement with a password that the session may log in with replaced by its verifier.
     pub(crate) fn hashed(&self) -> Self {
+        let hashed = |password: &Password| Password(password.verifier().to_string());
         match self {
-            Self::Alter(name, password) => Self::Alter(name.clone(), Password(password.verifier().to_string())),
+            Self::CreateOperator(name, password) => Self::CreateOperator(name.clone(), hashed(password)),
+            Self::Alter(name, password) => Self::Alter(name.clone(), hashed(password)),
             other => other.clone(),
         }
     }

@@ -91,7 +91,7 @@ pub(super) async fn grant_rows(node: &Node, access: &Access) -> Result<Vec<Grant
         }
         Principal::User { name, .. } => vec![Subject::new(Kind::User, &name)],
         Principal::Key(id) => vec![Subject::new(Kind::Key, &id)],
-        Principal::Trusted | Principal::Certificate(_) | Principal::Player(_) => Vec::new(),
+        Principal::Trusted | Principal::Anonymous | Principal::Certificate(_) | Principal::Player(_) => Vec::new(),
     };
     let mut rows = Vec::new();
     for subject in subjects {

@@ -124,11 +124,27 @@ fn json_scalar((value, kind): &Datum<'_>) -> Option<Datum<'static>> {
     })
 }
 
+/// Returns whether a value may come from a double that is too large to hold every integer, as that of `id * 1.0` does.
+fn may_be_rounded(value: &SqlValue<'_>) -> bool {
+    let float = match value {
+        SqlValue::Numeric(number) if number.fractional_digit_count() > 0 => number.to_string().parse().ok(),
+        SqlValue::Float(float) => Some(*float),
+        _ => None,
+    };
+    // A value beyond 64 bits has an error of its own.
+    float.is_some_and(|float: f64| (2_f64.powi(53)..2_f64.powi(63)).contains(&float.abs()))
+}
+
 /// Fails if a column of integers would round the value.
 pub(super) fn check_whole(datum: &Datum<'_>, column: &Column) -> Result<(), SqlError> {
     let scalar = json_scalar(datum);
     let fraction = match scalar.as_ref().map_or(&datum.0, |scalar| &scalar.0) {
         _ if fixed_type(column) != Some(Type::Int8) => return Ok(()),
+        value if may_be_rounded(value) => {
+            let message = format!("the value for column \"{}\" was computed with too few digits", column.name);
+            let hint = "above 2^53, compute with integers only, as in id * 3 / 2";
+            return Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message).with_hint(hint));
+        }
         SqlValue::Numeric(number) if !number.is_integer() => number.to_string(),
         SqlValue::Float(float) if float.is_finite() && float.fract() != 0.0 => float.to_string(),
         _ => return Ok(()),
