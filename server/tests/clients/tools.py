@@ -48,7 +48,7 @@ def check_duckdb():
     assert connection.execute("SELECT count(*) FROM game.events WHERE event_type = 'buy'").fetchall() == [(100,)]
     row = connection.execute("SELECT price, ids, details, lifetime::text FROM game.items").fetchone()
     assert row == (decimal.Decimal(PRICE), [7, 8], '{"rare": true}', "1 day"), row
-    scanned = connection.execute("SELECT sku FROM postgres_scan(?, 'public', 'items')", [URL]).fetchall()
+    scanned = connection.execute("SELECT * FROM postgres_query('game', 'SELECT sku FROM items')").fetchall()
     assert scanned == [("sword",)], scanned
 
 

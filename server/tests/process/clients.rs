@@ -187,7 +187,7 @@ fn copies_and_tables_go_to_an_object_store() {
     let again = support::psql(pg, "g", copy).expect_err("it is there");
     assert!(again.contains("already contains a completed export"), "{again}");
     let listed = support::get(files, "/buckets/games/logins/date=2026-05-03/part-0.csv");
-    assert!(listed.ends_with("player_id,event_time\nann,2026-05-03T00:00:00\n"), "{listed}");
+    assert!(listed.ends_with("player_id,event_time\nann,2026-05-03T00:00:00Z\n"), "{listed}");
     let manifest = support::get(files, "/buckets/games/logins/_copy.json");
     assert!(manifest.contains(r#""date=2026-05-01/part-0.csv": 2"#), "{manifest}");
 
