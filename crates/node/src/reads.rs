@@ -107,6 +107,10 @@ impl Reads {
             self.local.disk().refresh();
             self.shared_snapshots.sweep();
             self.served_captures.sweep();
+            // A node of the previous release renews no lease.
+            if self.local.cluster_version() >= galoo_proto::ClusterVersion::V5 {
+                self.served.sweep();
+            }
             // Clear the cache periodically, because this node is not notified of erasures on other nodes.
             if self.local.disk().check_capacity().is_err() || last_release.elapsed() >= self.local.config().read_age_max
             {

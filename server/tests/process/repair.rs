@@ -71,6 +71,11 @@ fn tie_keys_and_removed_aliases_survive_a_split_a_dead_node_and_a_restore() {
     run_aliases("rewrites_under_faults");
 }
 
+#[test]
+fn the_snapshot_of_a_dead_reader_is_released() {
+    run_script("repair/leases.py", "import psycopg", &["dead_reader"]);
+}
+
 fn run_derived(scenario: &str) {
     run_script("repair/derived.py", "import psycopg", &[scenario]);
 }

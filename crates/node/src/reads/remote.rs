@@ -6,6 +6,9 @@
 //! a [`View`]: SQL, rollups, scans and verification. For a rollup, events are [aggregated on the serving
 //! node](galoo_storage::rollup::read::remote).
 //!
+//! A served snapshot pins disk space and keeps erasures pending, so it has a *lease* that its reader renews. A reader
+//! that has failed, or that gave up before the response with the snapshot's id arrived, cannot close it.
+//!
 //! The peer protocol calls a read snapshot a `cut`.
 
 mod meta;
@@ -17,6 +20,7 @@ use std::{
     iter,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -36,6 +40,7 @@ use galoo_storage::{
     rollup::read::remote::fold_for_peer,
     view::{RemoteLocation, View},
 };
+use tokio::time::Instant;
 use tonic::Status;
 use tracing::debug;
 
@@ -45,6 +50,10 @@ use crate::{NodeError, Reads, cluster::replication::DriverError, transport::Peer
 
 /// Maximum read snapshots held for other nodes. Beyond it, a request is rejected and the reader tries another node.
 const SERVED_SNAPSHOTS_MAX: usize = 1_024;
+/// The time after its last use at which a served snapshot is released.
+const LEASE: Duration = Duration::from_secs(30);
+/// The interval at which a reader renews the lease. Several renewals in a row may fail.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Initial and maximum bytes per page of rows. Pages start small because many reads need only a few rows.
 const PAGE_BYTES: Range<u32> = 16 << 10..1 << 20;
 
@@ -61,6 +70,8 @@ struct ServedSnapshot {
     reader: Arc<dyn Reader>,
     /// The time at which it was opened, which decides which cells have expired unless the reader sends its own.
     now: Hlc,
+    /// The time of the last request, from which the lease counts.
+    used_at: Instant,
 }
 
 impl Default for ServedSnapshots {
@@ -77,7 +88,7 @@ impl ServedSnapshots {
     /// Registers a snapshot and returns its id, or `None` if the limit is reached.
     fn insert(&self, snapshot: ServedSnapshot) -> Option<u64> {
         let mut served = self.lock();
-        // Drop expired snapshots. A slow reader gets an error, and a reader that failed never closes its snapshot.
+        // Drop the snapshots that are too old. Their readers get an error.
         served.retain(|_, snapshot| snapshot.reader.pin().is_ok());
         if served.len() >= SERVED_SNAPSHOTS_MAX {
             return None;
@@ -89,10 +100,16 @@ impl ServedSnapshots {
     }
 
     fn get(&self, snapshot_id: u64) -> Result<ServedSnapshot, Status> {
-        self.lock()
-            .get(&snapshot_id)
-            .cloned()
-            .ok_or_else(|| Status::not_found("the read snapshot is no longer available"))
+        let mut served = self.lock();
+        let gone = || Status::not_found("the read snapshot is no longer available");
+        let snapshot = served.get_mut(&snapshot_id).ok_or_else(gone)?;
+        snapshot.used_at = Instant::now();
+        Ok(snapshot.clone())
+    }
+
+    /// Releases the snapshots whose leases have ended.
+    pub(super) fn sweep(&self) {
+        self.lock().retain(|_, snapshot| snapshot.used_at.elapsed() < LEASE);
     }
 
     /// Releases a snapshot.
@@ -150,8 +167,10 @@ impl Reads {
                 "too many read snapshots are open for other nodes; the limit is {SERVED_SNAPSHOTS_MAX}"
             ))
         };
-        let snapshot_id =
-            self.served.insert(ServedSnapshot { reader: snapshot, now: self.clock.now() }).ok_or_else(full)?;
+        let snapshot_id = self
+            .served
+            .insert(ServedSnapshot { reader: snapshot, now: self.clock.now(), used_at: Instant::now() })
+            .ok_or_else(full)?;
         let keyspaces = keyspaces.iter().map(|keyspace| keyspace.0).collect();
         Ok(OpenCutResponse {
             cut: snapshot_id,
@@ -172,7 +191,7 @@ impl Reads {
 
     fn served_view(&self, snapshot_id: u64, keyspace: Keyspace) -> Result<View, Error> {
         let gone = || Error::Remote("the read snapshot is no longer available".to_owned());
-        let ServedSnapshot { reader, now } = self.served.get(snapshot_id).map_err(|_| gone())?;
+        let ServedSnapshot { reader, now, .. } = self.served.get(snapshot_id).map_err(|_| gone())?;
         Ok(self
             .attach_indexes_and_time(View::open(reader, keyspace, self.local.files().clone())?.ok_or_else(gone)?)
             .at(now))

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    convert::Infallible,
     ops::{Range, RangeInclusive},
     path::Path,
     sync::{
@@ -26,11 +27,11 @@ use galoo_storage::{
     segment::{RemoteFiles, SegmentFiles},
 };
 use prost::Message;
-use tokio::{runtime::Handle, task::block_in_place};
+use tokio::{runtime::Handle, sync::oneshot, task::block_in_place};
 use tonic::Status;
 use tracing::debug;
 
-use super::{PAGE_BYTES, meta::ReceivedMeta, pages::RemotePageCache};
+use super::{PAGE_BYTES, RENEWAL_INTERVAL, meta::ReceivedMeta, pages::RemotePageCache};
 use crate::transport::Peer;
 
 /// Maximum bytes of remote segment files cached on disk, excluding those in use. The least recently used are evicted.
@@ -141,7 +142,10 @@ impl RemoteCache {
             let there = keyspace_of(key)?;
             Some(moved(key, there, *back.get(&there)?))
         };
+        let (lease, dropped) = oneshot::channel();
+        self.keyspace_map.runtime.spawn(hold(peer.clone(), id, dropped));
         let snapshot = RemoteSnapshot {
+            _lease: lease,
             keyspace_map: self.keyspace_map.clone(),
             peer: peer.clone(),
             id,
@@ -159,6 +163,8 @@ fn lock(pages: &Mutex<RemotePageCache>) -> MutexGuard<'_, RemotePageCache> {
 
 /// A read snapshot on another node. The peer holds it until this value is dropped.
 pub(super) struct RemoteSnapshot {
+    /// Ends the task that [holds](hold) the snapshot.
+    _lease: oneshot::Sender<Infallible>,
     keyspace_map: Arc<KeyspaceMap>,
     peer: Arc<Peer>,
     id: u64,
@@ -169,13 +175,15 @@ pub(super) struct RemoteSnapshot {
     pages: Arc<Mutex<RemotePageCache>>,
 }
 
-impl Drop for RemoteSnapshot {
-    fn drop(&mut self) {
-        let peer = self.peer.clone();
-        let id = self.id;
-        // If this request is lost, the peer releases the snapshot when it expires.
-        self.keyspace_map.runtime.spawn(async move { peer.close_snapshot(id).await });
+/// Renews the lease of a peer's snapshot until `dropped` resolves, and then closes the snapshot.
+async fn hold(peer: Arc<Peer>, id: u64, mut dropped: oneshot::Receiver<Infallible>) {
+    while tokio::time::timeout(RENEWAL_INTERVAL, &mut dropped).await.is_err() {
+        // Every request renews it. If the snapshot is gone, the reader's next request reports that.
+        let request = GetRowsRequest { cut: id, family: Family::Meta.number().into(), keys: Vec::new() };
+        drop(tokio::time::timeout(RENEWAL_INTERVAL, peer.get_rows(request)).await);
     }
+    // If this request is lost, the lease ends by itself.
+    drop(peer.close_snapshot(id).await);
 }
 
 impl RemoteSnapshot {
