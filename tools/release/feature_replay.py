@@ -94,7 +94,7 @@ def versions_behind(deployment: SecureDeployment) -> int:
 def restore_copy(deployment: SecureDeployment, expected: dict[str, Any]) -> None:
     """Restores the game `rpg` of the release's backup, without the log archive, as `early`."""
     backup = ["--from", REPOSITORY, "--backup", str(expected["backup_id"])]
-    deployment.galoo("backup", "restore", *backup, "--game", "rpg", "--as", "early")
+    deployment.galoo("backup", "restore", *backup, "--successor", "--game", "rpg", "--as", "early")
 
 
 def upgrade(site: Site, directory: Path, expected: dict[str, Any]) -> None:
@@ -151,7 +151,7 @@ def restored_node(site: Site, directory: Path, expected: dict[str, Any]) -> Iter
     with SecureDeployment(site, directory, 1) as node:
         node.launch()
         node.galoo("backup", "verify", "--from", REPOSITORY)
-        node.galoo("backup", "restore", "--from", REPOSITORY, "--at", str(expected["restore_at_ms"]))
+        node.galoo("backup", "restore", "--from", REPOSITORY, "--successor", "--at", str(expected["restore_at_ms"]))
         restore_copy(node, expected)
         yield node
 

@@ -117,7 +117,7 @@ def faults(cluster):
     wait_until(lambda: cluster.cli("backup", "status")["last_success_ms"], "the backup")
     with KafkaCluster(cluster.binary, 1) as restored:
         restored.form()
-        restored.cli("backup", "restore", "--from", repository)
+        restored.cli("backup", "restore", "--from", repository, "--copy")
         expect_equal(sorted(read(restored, "state", PARTITIONS)), expected, "the restored records")
         expect_equal(restored.cli("topic", "list"), cluster.cli("topic", "list"), "the restored topic")
 

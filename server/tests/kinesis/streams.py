@@ -435,7 +435,7 @@ def faults(binary):
         repository = str(cluster.scratch / "backups")
         cluster.cli("backup", "create", "--to", repository)
         with running(binary, 3) as restored:
-            restored.cli("backup", "restore", "--from", repository)
+            restored.cli("backup", "restore", "--from", repository, "--copy")
             check_stored(connect(restored, 0, key, attempts=10), acknowledged)
 
 

@@ -192,7 +192,8 @@ def main(binary, *names):
         with Deployment(binary, key_file, copies, receiver) as cluster:
             with step("restore"):
                 cluster.form()
-                cluster.cli("backup", "restore", "--from", repository, "--backup", str(backup), node=cluster.nodes[0])
+                restore = ["backup", "restore", "--from", repository, "--successor"]
+                cluster.cli(*restore, "--backup", str(backup), node=cluster.nodes[0])
                 cluster.log_in(key)
                 expect_erased(cluster, backed_up)
                 backed_up.each("after_restore", cluster)

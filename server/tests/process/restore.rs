@@ -73,6 +73,11 @@ fn an_erasure_in_a_copy_does_not_affect_restores_of_the_original() {
 }
 
 #[test]
+fn only_a_successor_adds_its_erasures_to_the_backups_of_another_cluster() {
+    run_script("restore/erasures.py", "import httpx", &["staging"]);
+}
+
+#[test]
 fn a_restore_repeats_no_erasure_of_a_namesake_or_of_a_dropped_pipe() {
     run_script("restore/erasures.py", "import httpx", &["namesakes", "dropped_pipes"]);
 }

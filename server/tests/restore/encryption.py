@@ -59,7 +59,7 @@ def secrecy(binary):
         expect_equal(revealing_directories(written), set(), "the directories that reveal data")
 
         repository = str(shutil.copytree(written, other.scratch / "repository", ignore=shutil.ignore_patterns("*#*")))
-        start = ["backup", "restore", "--from", repository]
+        start = ["backup", "restore", "--from", repository, "--successor"]
         check = ["backup", "verify", "--from", repository]
         for keys in [[WRONG_KEY], []]:
             restart_with(other, *keys)
@@ -144,8 +144,8 @@ def rotation(binary):
             encrypted = {copy: copy.read_bytes() for copy in Path(repository).glob(f"*/{part.name}")}
             for copy in encrypted:
                 copy.write_bytes(plaintext)
-            for action in ["restore", "verify"]:
-                other.refused(3, "it is not encrypted", "backup", action, "--from", repository)
+            for action in [["restore", "--successor"], ["verify"]]:
+                other.refused(3, "it is not encrypted", "backup", *action, "--from", repository)
             for copy, content in encrypted.items():
                 copy.write_bytes(content)
             restore(other, repository)

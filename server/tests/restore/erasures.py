@@ -44,6 +44,25 @@ def copies(binary):
         expect("--game clone" in str(forget(other, "rpg", "bob")), "the receipt after a restore omits the clone")
 
 
+def staging(binary):
+    """Only a declared successor's erasures reach the original's backups."""
+    with running(binary, 1) as production, running(binary, 1) as copy, running(binary, 1) as successor:
+        repository, backup = back_up_players(production)
+        start = ["backup", "restore", "--from", repository]
+        for flags in ([], ["--game", "rpg"], ["--game", "rpg", "--as", "test"]):
+            copy.refused(3, "--successor", *start, *flags)
+        copy.cli(*start, "--dry-run")
+        restore(copy, repository, "--game", "rpg", purpose="--copy")
+        forget(copy, "rpg", "ann")
+
+        restore(successor, repository)
+        forget(successor, "rpg", "bob")
+        successor.refused(3, "galoo backup release", *start, "--game", "rpg", "--as", "test", "--copy")
+
+        production.cli(*start, "--game", "rpg", "--as", "earlier", "--backup", str(backup))
+        expect_gold(production, "earlier", {"ann": 1, "eve": 1})
+
+
 def namesakes(binary):
     """A game under the name of a dropped one neither erases that one's players nor hides it from a restore."""
     with running(binary, 1) as cluster:
@@ -124,15 +143,17 @@ def deleted_files(binary):
         # A backup after the loss must not hide it.
         for _ in range(2):
             other.refused(1, "erasure journal", "backup", "verify", "--from", repository)
-            other.refused(1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
+            other.refused(
+                1, "--accept-missed-erasures", "backup", "restore", "--from", repository, "--successor", *flags
+            )
             cluster.cli("backup", "create", "--to", repository)
         # Neither must a later erasure, whose part takes the lost one's place in the count.
         forget(cluster, "rpg", "bob")
         other.refused(1, "erasure journal", "backup", "verify", "--from", repository)
-        other.refused(1, "--accept-missed-erasures", "backup", "restore", "--from", repository, *flags)
+        other.refused(1, "--accept-missed-erasures", "backup", "restore", "--from", repository, "--successor", *flags)
         restore(other, repository, *flags, "--accept-missed-erasures")
         expect_gold(other, "copy", {"ann": 1, "eve": 1})
 
 
 if __name__ == "__main__":
-    run_scenarios(copies, namesakes, dropped_pipes, deleted_files)
+    run_scenarios(copies, staging, namesakes, dropped_pipes, deleted_files)

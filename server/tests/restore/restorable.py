@@ -91,7 +91,7 @@ def unavailable_game(binary):
             expect_gold(other, "early", {"ann": 11})
             restore(other, repository, "--game", "lone", "--as", "alone")
             expect_gold(other, "alone", {"bob": 11})
-            start = ["backup", "restore", "--from", repository, "--game", "lone", "--as", "x"]
+            start = ["backup", "restore", "--from", repository, "--successor", "--game", "lone", "--as", "x"]
             other.refused(3, "was unavailable", *start, "--backup", str(partial["id"]))
             other.refused(3, "was unavailable", *start, "--at", str(before_backup))
 

@@ -106,7 +106,7 @@ def one_game(binary):
         with running(binary, 1) as other:
             # The first cluster is still archiving, and its temporary files can disappear during the copy.
             damaged = shutil.copytree(repository, other.scratch / "damaged", ignore=shutil.ignore_patterns("*#*"))
-            start = ["backup", "restore", "--from", str(damaged), "--backup", str(backup["id"])]
+            start = ["backup", "restore", "--from", str(damaged), "--copy", "--backup", str(backup["id"])]
             file = max((damaged / "objects" / f"{backup['id']:020}").iterdir(), key=lambda file: file.stat().st_size)
             intact = file.read_bytes()
             file.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))

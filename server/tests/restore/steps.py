@@ -50,8 +50,8 @@ def wait_for_archive(cluster, repository):
     wait_until(is_archived, "the log archive")
 
 
-def restore(cluster, repository, *flags):
-    status = cluster.cli("backup", "restore", "--from", repository, *map(str, flags), node=cluster.nodes[0])
+def restore(cluster, repository, *flags, purpose="--successor"):
+    status = cluster.cli("backup", "restore", "--from", repository, purpose, *map(str, flags), node=cluster.nodes[0])
     expect_equal(status["phase"], "done", "the restore's phase")
     return status
 

@@ -73,7 +73,7 @@ def durability(binary):
 
         with Cluster(binary, 1) as other:
             other.form()
-            other.cli("backup", "restore", "--from", repository)
+            other.cli("backup", "restore", "--from", repository, "--successor")
             [node] = other.nodes
             expect_equal(api(node).call("GET", "documents/a"), stored, "the document of the restored cluster")
             api(node).call("PUT", "documents/a", DASHBOARD | {"title": "Next", "version": stored["version"]})

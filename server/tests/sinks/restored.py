@@ -74,7 +74,7 @@ def main():
                 drill = Rig(cluster, rig.receiver)
                 drill.game = rig.game
                 earlier_files = files(rig)
-                cluster.cli("backup", "restore", "--from", repository)
+                cluster.cli("backup", "restore", "--from", repository, "--successor")
                 resume(drill)
                 write(drill, numbers[end - 2 : end])
                 expect_distinct_output(rig, earlier_files, numbers[:end])

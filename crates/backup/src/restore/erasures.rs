@@ -13,6 +13,7 @@ use galoo_proto::{
     backup::{Erasure, RepositoryRecord, backup_change::Change},
     backup_peer::GamePart,
     meta::GameRecord,
+    restore::{StartRestoreRequest, start_restore_request::Purpose},
     topic::{QUARANTINE_ROW_PREFIX, SYSTEM_GAME},
 };
 use galoo_storage::shard::Replay;
@@ -123,13 +124,38 @@ pub(super) async fn pending(
     players
 }
 
+/// Returns whether this cluster writes its erasures to the repository.
+fn is_reporting(node: &Node, source: &Source) -> bool {
+    node.meta().backups().repositories.iter().any(|existing| existing.id == source.repository.marker().id)
+}
+
+/// Fails unless a restore from another cluster's repository states its purpose. Neither default is safe: the erasures
+/// of a copy would remove live players from the original's backups, and without those of a successor, players return.
+pub(super) fn check_purpose(node: &Node, source: &Source, request: &StartRestoreRequest) -> Result<(), RestoreError> {
+    if request.dry_run || source.cluster_id() == node.identity().cluster_id {
+        return Ok(());
+    }
+    let refusal = match request.purpose() {
+        Purpose::Unspecified => {
+            "the repository belongs to another cluster; pass --successor if this cluster replaces that one, or --copy \
+             if it is a copy, such as staging, whose erasures must not change the original's backups"
+        }
+        Purpose::Copy if is_reporting(node, source) => {
+            "this cluster already adds its erasures to the repository; pass --successor, or if it is a copy, run \
+             `galoo backup release` first"
+        }
+        Purpose::Copy | Purpose::Successor => return Ok(()),
+    };
+    Err(RestoreError::Refused(refusal.to_owned()))
+}
+
 /// Makes this cluster write its future erasures to the repository, so that they hold in a second restore from it.
 pub(super) async fn keep_reporting(node: &Arc<Node>, source: &Source, progress: &Progress) {
-    let location = source.location.clone();
-    let id = source.repository.marker().id;
-    if node.meta().backups().repositories.iter().any(|existing| existing.id == id) {
+    if is_reporting(node, source) {
         return;
     }
+    let location = source.location.clone();
+    let id = source.repository.marker().id;
     let record = RepositoryRecord { location, id, ..RepositoryRecord::default() };
     progress.note(match node.backups().change_backups(Change::Register(record)).await {
         Ok(_) => "this cluster now adds its erasures to the repository; `galoo backup release` stops that".to_owned(),

@@ -17,7 +17,7 @@ use galoo_proto::{
     backup_peer::{GamePart, InstallPart, OpenTransactions, ReplayPart, ReplayedShard, part_request::Step},
     meta::{GameRecord, PublishGames, Restored, StageGame, publish_games::Named},
     pipes::PipeKind,
-    restore::{RestoredGame, StartRestoreRequest, restore_status::Phase},
+    restore::{RestoredGame, StartRestoreRequest, restore_status::Phase, start_restore_request::Purpose},
     topic::SYSTEM_GAME,
 };
 use galoo_storage::{
@@ -148,6 +148,7 @@ async fn choose(
     remove_remains(node, scratch).await?;
     check_target(node, request)?;
     let source = Source::choose(node, request, accepts_earlier, progress).await?;
+    erasures::check_purpose(node, &source, request)?;
     // A node of the previous release would misread the newer records.
     node.local().require_version(source.catalogs.at.cluster_version(), "restoring this backup")?;
     Ok(source)
@@ -216,7 +217,9 @@ async fn restore_on(job: &Job<'_>, workers: &mut Workers) -> Result<(), RestoreE
             progress.note(format!("source {name:?} may load its last batch twice: {failure}"));
         }
     }
-    erasures::keep_reporting(node, source, progress).await;
+    if request.purpose() != Purpose::Copy {
+        erasures::keep_reporting(node, source, progress).await;
+    }
     Ok(())
 }
 

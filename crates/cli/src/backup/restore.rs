@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use galoo_client::{Client, NodeChannel};
 use galoo_proto::restore::{
     CancelRestoreRequest, GetRestoreRequest, GetRestoreResponse, RestoreStatus, RestoredGame, ResumeRetentionRequest,
-    StartRestoreRequest, restore_client::RestoreClient, restore_status::Phase,
+    StartRestoreRequest, restore_client::RestoreClient, restore_status::Phase, start_restore_request::Purpose,
 };
 use indicatif::{HumanBytes, ProgressBar};
 use serde_json::{Value, json};
@@ -72,6 +72,12 @@ pub struct RestoreArgs {
     /// Restore even if the repository lacks erasures, so that forgotten players may return
     #[arg(long)]
     accept_missed_erasures: bool,
+    /// For another cluster's repository: this cluster replaces that one, and its erasures apply to those backups
+    #[arg(long, conflicts_with = "copy")]
+    successor: bool,
+    /// For another cluster's repository: this cluster is a copy, such as staging, and leaves those backups alone
+    #[arg(long)]
+    copy: bool,
     /// Return at once; follow the restore with `galoo backup restore-status`
     #[arg(long)]
     detach: bool,
@@ -130,6 +136,11 @@ pub(super) async fn run(command: RestoreCommand) -> Result<(), Failure> {
 }
 
 async fn restore(args: RestoreArgs) -> Result<(), Failure> {
+    let purpose = match (args.successor, args.copy) {
+        (true, _) => Purpose::Successor,
+        (_, true) => Purpose::Copy,
+        _ => Purpose::Unspecified,
+    };
     let request = StartRestoreRequest {
         location: args.from,
         backup: args.backup.unwrap_or_default(),
@@ -139,6 +150,7 @@ async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         replicas: args.replicas.unwrap_or(0),
         dry_run: args.dry_run,
         accept_missed_erasures: args.accept_missed_erasures,
+        purpose: purpose.into(),
     };
     let (mut client, json) = (connect(&args.connection).await?, args.connection.json);
     let mut status = call(client.start_restore(request)).await?;
