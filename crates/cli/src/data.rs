@@ -132,7 +132,7 @@ pub struct GetArgs {
 
 /// Returns the JSON form of a cell.
 pub(super) fn cell_json(cell: &Cell) -> serde_json::Value {
-    let value = cell.value.as_ref().map(output::value_json);
+    let value = cell.value.as_ref().map(cell_value_json);
     let expires_ms = Some(cell.expires_ms).filter(|expires_ms| *expires_ms > 0);
     json!({
         "family": cell.family,
@@ -141,6 +141,16 @@ pub(super) fn cell_json(cell: &Cell) -> serde_json::Value {
         "version": cell.version,
         "expires_ms": expires_ms,
     })
+}
+
+/// Like [`output::value_json`], with the lossless form of the floats that JSON lacks.
+pub(super) fn cell_value_json(value: &Value) -> serde_json::Value {
+    match value.kind {
+        Some(Kind::Float(float)) if !float.is_finite() => {
+            serde_json::from_str(&galoo_proto::lossless::encode(value)).expect("the lossless form is JSON")
+        }
+        _ => output::value_json(value),
+    }
 }
 
 /// Splits `FAMILY:QUALIFIER`. Without a colon, the qualifier is empty.

@@ -115,6 +115,7 @@ Example: galoo transact rpg --if-at-least ann bag:gold 50 --increment ann bag:go
     #[command(after_help = "\
 Each line about a player is an object with one key, and later releases may add others. Aliases follow their player.
   {\"cell\": ...}               a value of the player's state, including the retained older versions
+  {\"past_value\": ...}         a replaced, deleted or expired value that the history still has
   {\"score\": ...}              the player's entry in one period of a leaderboard
   {\"event\": ...}              an event, in time order
   {\"rollup_row\": ...}         a rollup row, with \"table\" and \"columns\"; times are Unix milliseconds

@@ -133,7 +133,7 @@ def check_refusals(cluster, redis):
 def check_export(cluster, scores):
     command = [cluster.binary, "export", "--game", "redis", BOARD, "--addr", cluster.nodes[1].grpc]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
-    qualifiers = (json.loads(line)["cell"]["qualifier"] for line in lines)
+    qualifiers = (record["cell"]["qualifier"] for record in map(json.loads, lines) if "cell" in record)
     numbers = [qualifier.partition("player:")[2] for qualifier in qualifiers if "player:" in qualifier]
     expect(sorted(f"player:{number}" for number in numbers) == sorted(scores), "the export has other members")
 

@@ -11,6 +11,7 @@ use galoo_proto::{
     value::{Null, Value, value::Kind},
 };
 use galoo_storage::{
+    cell::NEVER,
     changes::{ChangeFilter, PageLimits},
     engine::Direction,
     key::{Export, RowKind, Selection},
@@ -20,7 +21,7 @@ use galoo_storage::{
         read::{Parts, PlayerRows, Slice},
     },
     scan::{Column, EventFilter},
-    view::{CellQuery, JobRows, View},
+    view::{CellQuery, HistoryPage, HistoryQuery, JobRows, View},
 };
 use prost::Message;
 use serde_json::json;
@@ -93,6 +94,29 @@ impl Exporter<'_> {
                 return Ok(());
             }
             cells.into_iter().try_for_each(|cell| self.push(cell, |page| &mut page.cells))?;
+        }
+    }
+
+    /// Adds the replaced, deleted and expired values that the history still has.
+    fn past_values(&mut self) -> Result<(), NodeError> {
+        let mut query =
+            HistoryQuery { selection: Selection::Row, times: Hlc(0)..NEVER, cursor: None, limit: usize::MAX };
+        loop {
+            let HistoryPage { changes, next } = self.view.history(self.player, &query)?;
+            for change in changes {
+                let Some(value) = change.old_value else { continue };
+                let fields = [
+                    ("family", text(change.family)),
+                    ("qualifier", text(change.qualifier)),
+                    ("value", value.kind),
+                    ("until_ms", number(Hlc(change.version).millis())),
+                ];
+                self.record("past_value", fields)?;
+            }
+            if next.is_none() {
+                return Ok(());
+            }
+            query.cursor = next;
         }
     }
 
@@ -257,6 +281,7 @@ impl Service {
             let mut exporter =
                 Exporter { sink, view: &view, player: &player_id, page: ScanResponse::default(), bytes: 0 };
             exporter.cells()?;
+            exporter.past_values()?;
             exporter.rows(&tables)?;
             for event in quarantined {
                 exporter.quarantined(event?)?;
