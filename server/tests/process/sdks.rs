@@ -228,7 +228,9 @@ mod released {
     #[ignore = "full tier: compiles the C++ SDK"]
     fn cpp_programs_work() {
         let against_node = r#"python3 sdk/cpp/tests/against_node.py "$GALOO" built"#;
-        let commands: [&str; 3] = ["sdk/cpp/game-driver built", &game_client("cpp=built"), against_node];
+        // The released program loads Debian's CMake file of JsonCpp, which CMake 4 refuses without this variable.
+        let build = "CMAKE_POLICY_VERSION_MINIMUM=3.5 sdk/cpp/game-driver built";
+        let commands: [&str; 3] = [build, &game_client("cpp=built"), against_node];
         run_released("cpp_programs_work", &["cmake", "ninja", "chromium"], &commands);
     }
 
