@@ -156,6 +156,9 @@ pub use galoo::rollup::v1 as rollup;
 /// Events, cells and mutations (`value.proto`).
 pub use galoo::value::v1 as value;
 
+/// The first location in the receipt of an erasure that has found no data.
+pub const NO_DATA_PLACE: &str = "no data";
+
 impl From<meta::GameRecord> for admin::Game {
     fn from(record: meta::GameRecord) -> Self {
         let meta::GameRecord { id, name, shards, replicas, events_retention_ms, event_id_window_ms, .. } = record;

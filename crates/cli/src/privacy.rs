@@ -8,14 +8,14 @@ use galoo_client::Client;
 use galoo_proto::{
     Hlc,
     admin::ErasedPlace,
-    data::{ExportPlayerRequest, ExportStateRequest, ExportedRecord, RollupRow},
+    data::{ExportPlayerRequest, ExportStateRequest, ExportedRecord, RollupColumn, RollupRow},
     lossless,
 };
 use serde_json::json;
 
 use super::{
     Connection, Failure,
-    data::{cell_json, player_id},
+    data::{cell_json, cell_value_json, player_id},
     escape,
     game_name::{Destructive, GameFlag},
     leaderboards::exported_json,
@@ -91,7 +91,10 @@ async fn export_state(client: &Client, request: ExportStateRequest) -> Result<()
 }
 
 fn record_json(ExportedRecord { kind, fields }: &ExportedRecord) -> String {
-    format!("{{{}:{}}}", json!(kind), output::columns_json(fields))
+    let field = |RollupColumn { name, value }: &RollupColumn| {
+        format!("{}:{}", json!(name), json!(value.as_ref().map(cell_value_json)))
+    };
+    format!("{{{}:{{{}}}}}", json!(kind), fields.iter().map(field).collect::<Vec<_>>().join(","))
 }
 
 /// Formats a rollup row as one JSON object, preserving the column order.
@@ -142,12 +145,13 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
         }));
     }
     let at = output::time_text(forgotten_at_ms.cast_signed());
-    output::line(format_args!(
-        "forgot {} at {at}, through event #{} of s{}",
-        escape::terminal_line(&player),
-        receipt.through_seq,
-        receipt.shard
-    ))?;
+    let name = escape::terminal_line(&player);
+    if receipt.places.first().is_some_and(|location| location.place == galoo_proto::NO_DATA_PLACE) {
+        output::line(format_args!("found no data of {name} at {at}; the erasure is recorded all the same"))?;
+    } else {
+        let (seq, shard) = (receipt.through_seq, receipt.shard);
+        output::line(format_args!("forgot {name} at {at}, through event #{seq} of s{shard}"))?;
+    }
     for id in &receipt.merged_ids {
         output::line(format_args!("also forgot {}, which an alias had merged with it", escape::terminal_line(id)))?;
     }

@@ -152,7 +152,7 @@ impl Corrections {
         rows.iter().all(|row| !aliases.contains(&row.0))
     }
 
-    /// Aliases two new ids that no other client writes, and forgets one of them while an event is moving.
+    /// Aliases two new ids that no other client writes, and forgets their player while an event is moving.
     async fn forget(&self, writer: &mut Writer, process: &mut Process, game: &str) -> Option<()> {
         let client = writer.client.clone();
         let household = FIRST_PRIVATE_HOUSEHOLD + self.private_households.fetch_add(1, Ordering::Relaxed);
@@ -164,10 +164,9 @@ impl Corrections {
         }
         values.extend(self.append(writer, process, &[from]).await?);
 
-        let id = *process.rng.pick(&[from, to]);
         loop {
-            let forget = async { client.forget_player(game, &player(id)).await.map(drop).map_err(Failure::from) };
-            if process.call("forget", (id, &values), forget).await.is_ok() {
+            let forget = async { client.forget_player(game, &player(to)).await.map(drop).map_err(Failure::from) };
+            if process.call("forget", (to, &values), forget).await.is_ok() {
                 break;
             }
             process.proceed().await.then_some(())?;

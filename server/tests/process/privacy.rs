@@ -93,6 +93,7 @@ fn rollup_rows_of_a_player_are_exported_and_erased() {
         ("rollup by_type", None),
         ("event ids", None),
         ("answers", None),
+        ("slow queries", None),
         ("log", None),
     ];
     assert_eq!(counts, expected.map(|(location, count)| (Some(location), count)));
@@ -153,6 +154,59 @@ fn an_export_has_everything_that_an_erasure_removes() {
 
     printed(&server, &["forget", "ann"]);
     assert_eq!([export("ann").len(), export("device").len(), export("bob").len()], [0, 0, 1]);
+    assert!(server.stop().success());
+}
+
+#[test]
+fn an_export_has_past_values_and_numbers_that_json_lacks() {
+    let dir = tempfile::tempdir().expect("directory");
+    let server = Server::start(&dir.path().join("data"), &[]);
+    let created = support::galoo(&["game", "create", "g", "--addr", &server.grpc().to_string()]);
+    assert!(created.status.success(), "{created:?}");
+    for change in ["old@example.com", "new@example.com", "--delete"] {
+        printed(&server, &["put", "ann", "account:email", change]);
+    }
+    let put = r#"{"mutations":[{"family":"stats","qualifier":"ratio","put":{"$float":"NaN"}}]}"#;
+    let response = support::post(server.http(), "/v1/games/g/players/ann/mutate", put);
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+
+    let lines = printed(&server, &["export", "ann"]);
+    let lines: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let values = |kind: &str| lines.iter().filter_map(|line| line[kind].get("value").cloned()).collect::<Vec<_>>();
+    assert_eq!(values("past_value"), ["old@example.com", "new@example.com"]);
+    assert_eq!(values("cell"), [json!({"$float": "NaN"})]);
+    assert!(server.stop().success());
+}
+
+#[test]
+fn the_receipt_names_the_tables_and_rollups_that_keep_the_player() {
+    let dir = tempfile::tempdir().expect("directory");
+    let server = Server::start(&dir.path().join("data"), &[]);
+    let created = support::galoo(&["game", "create", "g", "--addr", &server.grpc().to_string()]);
+    assert!(created.status.success(), "{created:?}");
+    printed(&server, &["append", "ann", "login", "--properties", r#"{"nick":"Ann","level":3}"#]);
+    let rollup = |name: &str, columns: &str| {
+        format!(
+            "create rollup {name} as select time_bucket('1 day', event_time) as day, {columns} from events \
+             group by 1, 2 with (erasure = 'keep')"
+        )
+    };
+    for statement in [
+        "create table contacts (player_id text primary key, email text)",
+        "create table unused (player_id text primary key)",
+        "insert into contacts values ('ann', 'ann@example.com')",
+        "create table items as select 'sword' as name",
+        &rollup("nicks", "nick, count(*) as n"),
+        &rollup("firsts", "event_type, first_value(nick order by event_time, seq) as nick"),
+        &rollup("levels", "level, count(*) as n"),
+    ] {
+        printed(&server, &["sql", "-c", statement]);
+    }
+    let receipt = json(&server, &["forget", "ann"]);
+    let incomplete = receipt["places"].as_array().expect("places").iter().filter(|place| place["incomplete"] == true);
+    let mut names: Vec<_> = incomplete.filter_map(|place| place["place"].as_str()).collect();
+    names.sort_unstable();
+    assert_eq!(names, ["rollup firsts", "rollup nicks", "table contacts"], "{receipt}");
     assert!(server.stop().success());
 }
 

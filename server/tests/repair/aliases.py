@@ -111,8 +111,13 @@ def merging(binary):
         session.check(("DELETE FROM events WHERE price = 1", "DELETE 1"))
         expect_equal(tail(cluster), sent, "the subscription after a deletion")
 
-        receipt = cluster.cli("forget", "--game", "g", "device0")
-        expect_equal(receipt["merged_ids"], ["tablet", "user0"], "the erased ids")
+        for device in ("device0", "tablet"):
+            cluster.refused(3, '"user0"', "forget", "--game", "g", device)
+        expect_equal(cluster.cli("forget", "--game", "g", "User0")["places"][0]["place"], "no data", "a mistyped id")
+        session.check((of_player, [(3,)]))
+        receipt = cluster.cli("forget", "--game", "g", "user0")
+        expect_equal(receipt["merged_ids"], ["device0", "tablet"], "the erased ids")
+        expect_equal(receipt["places"][0]["place"], "state", "the first location")
         session.check((of_player, [(0,)]), ("SELECT players FROM retention", [(PLAYERS - 1,)]))
         expect_equal(len(tail(cluster)), 3 * PLAYERS - 3, "the subscription after an erasure")
         expect_equal(cluster.cli("alias", "--game", "g", "device0", "user1")["created"], True, "an erased alias")

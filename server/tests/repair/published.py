@@ -112,7 +112,7 @@ def aliases(binary):
 
         cluster.cli("alias", "--game", "g", "--remove", "old0")
         lake.publish(2)
-        cluster.cli("forget", "--game", "g", "old1")
+        cluster.cli("forget", "--game", "g", "p1")
         lake.publish(0)
         expect_equal(len(lake.rows()), 19, "the rows")
 

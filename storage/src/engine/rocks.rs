@@ -282,8 +282,9 @@ impl Engine for RocksEngine {
         let (start, end) = range.map(|range| (range.start, range.end)).unzip();
         // RocksDB first flushes this family's memtable and, because of atomic flush, those of all other families.
         let mut options = CompactOptions::default();
-        // By default RocksDB may skip the bottommost level, which would leave unreadable rows there.
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        // By default RocksDB may skip the bottommost level, which would leave unreadable rows there. `Force` would also
+        // rewrite the files that this compaction has just written.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         // RocksDB's C API discards the compaction's status. A compaction either cannot start because of a background
         // error, or counts as a background failure when it fails.
         let failures = self.background_failures()?;

@@ -13,6 +13,8 @@ pub(crate) mod apply;
 mod column;
 pub(crate) mod read;
 
+pub use self::read::has_player_ids;
+
 use arrow::{
     array::{ArrayRef, AsArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array},
     compute::take_record_batch,

@@ -14,7 +14,7 @@ TRACES = (
 
 class Erasure(Feature):
     def new_writes(self, is_restored: bool) -> Steps:
-        yield galoo("forget --game saga device-2", [{}], is_partial=True)
+        yield galoo("forget --game saga gus", [{}], is_partial=True)
         yield saga(TRACES, [[0, 0, 0, 0]])
         yield write("hal", change("account:name", "GUS"))
 

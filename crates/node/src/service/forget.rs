@@ -4,6 +4,7 @@
 //! still finds the others.
 
 use galoo_proto::{
+    NO_DATA_PLACE,
     admin::{ErasedPlace, ForgetPlayerRequest, ForgetPlayerResponse},
     record::Identity,
     validate,
@@ -22,7 +23,7 @@ fn still_belongs(row: &Identity, ids: &[String]) -> bool {
 }
 
 impl Service {
-    /// Erases a player, its aliases, or the player of an alias with all its aliases.
+    /// Erases a player with its aliases. Fails for an alias, which may be a mistake that hides another player.
     pub async fn forget_player(
         &self,
         context: RequestContext,
@@ -34,8 +35,17 @@ impl Service {
         let ForgetPlayerRequest { game, player_id } = &request;
         validate::player_id(player_id).map_err(NodeError::from)?;
 
+        // An alias that its player no longer lists is left over from an erasure, which this one completes.
+        let Identity { alias_of, aliases: next, .. } = self.identity(game, player_id).await?;
+        if !alias_of.is_empty() && self.identity(game, &alias_of).await?.aliases.contains(player_id) {
+            return Err(NodeError::InvalidState(format!(
+                "{player_id:?} is an alias of the player {alias_of:?}; forget that player, which erases all its \
+                 aliases, or remove the alias first to forget only this id"
+            ))
+            .into());
+        }
+
         let mut ids = vec![player_id.clone()];
-        let next = self.merged_ids(game, player_id).await?;
         let mut others = Vec::new();
         self.forget_merged(game, next, &mut ids, &mut others).await?;
         let mut receipt = self.forget_id(context, request.clone()).await?;
@@ -82,6 +92,13 @@ impl Service {
                 }
                 None => receipt.places.push(other),
             }
+        }
+
+        // The erasure is journaled anyway, because backups may have the id.
+        let is_empty = |place: &ErasedPlace| place.count.map_or(place.place != "events", |count| count == 0);
+        if receipt.places.iter().all(is_empty) {
+            let done = "no state or event was found under this id; ids are case-sensitive".to_owned();
+            receipt.places.insert(0, ErasedPlace { place: NO_DATA_PLACE.to_owned(), done, ..ErasedPlace::default() });
         }
         Ok(receipt)
     }

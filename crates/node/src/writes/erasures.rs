@@ -9,14 +9,17 @@ use galoo_proto::{
     admin::{ErasedPlace, Erasure, ForgetPlayerResponse, ListErasuresResponse},
     command::{self, command::Body, outcome},
     limits::{ERASURE_TIMES_MAX, ERASURES_MAX, EVENT_ID_WINDOW_MS_DEFAULT},
+    meta::{GameRecord, LookupTable},
     pipes::PipeKind,
     rollup::{Erasure as Policy, Rollup},
     topic::retention_slack_ms,
     validate,
 };
 use galoo_storage::{
+    large_table,
+    properties::ColumnType,
     rollup::{
-        Definition,
+        Aggregate, Definition, Operand,
         definition::versions::RollupVersions,
         maintain::rebuild,
         read::{Parts, PlayerRows, Slice},
@@ -29,7 +32,6 @@ use tracing::warn;
 use crate::{
     NodeError, SYSTEM_EVENTS_RETENTION_MS, Writes, blocking, cluster::replication::DriverError, error::unexpected,
 };
-use galoo_proto::meta::GameRecord;
 
 /// The receipt's description of when erased data leaves a node's files.
 const CLEAN_FILES: &str = "on each node, one minute after it stops listing the player as pending";
@@ -80,6 +82,27 @@ fn names_players(rollup: &Rollup) -> bool {
     Definition::parse(rollup).is_ok_and(|definition| definition.groups_by_player())
 }
 
+/// Returns whether a rollup stores texts of events other than their types, such as a nickname.
+fn holds_texts(rollup: &Rollup) -> bool {
+    let Ok(definition) = Definition::parse(rollup) else { return true };
+    let values = definition.aggregates.iter().filter_map(|aggregate| match aggregate {
+        Aggregate::First(operand, _) | Aggregate::Last(operand, _) => Some(operand),
+        _ => None,
+    });
+    let mut stored = definition.groups.iter().map(|group| &group.operand).chain(values);
+    stored.any(|operand| *operand != Operand::EventType && operand.column_type() == Some(ColumnType::Text))
+}
+
+/// Returns the receipt entry of a table, unless it seems to hold no players.
+fn table_erasure_status(table: &LookupTable) -> Option<ErasedPlace> {
+    let entry = |done: &str, clean: &str| erasure_status(format!("table {}", table.name), None, done, clean);
+    if table.parts.iter().any(|part| part.has_players) {
+        return Some(entry("removed", CLEAN_FILES));
+    }
+    let done = "not erased: it has a column player_id, but no player column; delete the player's rows from it";
+    large_table::has_player_ids(table).unwrap_or(true).then(|| ErasedPlace { incomplete: true, ..entry(done, "") })
+}
+
 /// How far an erasure reaches into a rollup that subtracts or recomputes.
 pub(crate) struct RollupReach {
     /// The rollup's newest version.
@@ -112,6 +135,10 @@ fn rollup_erasure_status(rollup: &Rollup, footprint: Option<&PlayerFootprint>, r
     let entry = |done: &str, clean: &str| erasure_status(format!("rollup {}", rollup.name), rows, done, clean);
     let planned = match rollup.erasure() {
         _ if names_players(rollup) => return entry("removed", CLEAN_FILES),
+        Policy::Keep if holds_texts(rollup) => {
+            let done = "kept: it has erasure = 'keep', and its texts may name the player; drop it or recreate it";
+            return ErasedPlace { incomplete: true, ..entry(done, "") };
+        }
         Policy::Keep => return entry("kept: it names nobody", ""),
         Policy::Subtract => "subtracted",
         Policy::Recompute => "recomputed without the player",
@@ -223,9 +250,7 @@ impl Writes {
             let done = format!("removed; the notice to subscribers has the id, and remains until {until_ms} (Unix ms)");
             statuses.push(erasure_status("state changes", None, &done, CLEAN_FILES));
         }
-        for table in meta.lookup_tables(id).filter(|table| table.parts.iter().any(|part| part.has_players)) {
-            statuses.push(erasure_status(format!("table {}", table.name), None, "removed", CLEAN_FILES));
-        }
+        statuses.extend(meta.lookup_tables(id).filter_map(|table| table_erasure_status(table)));
         if meta.leaderboards(id).is_some() {
             statuses.push(erasure_status("leaderboards", None, "removed from every period", CLEAN_FILES));
         }
@@ -269,6 +294,12 @@ impl Writes {
                 None,
                 "stored responses are kept, so that retries get the same result",
                 "once the producers acknowledge those mutations, and for idempotency keys after two of their windows",
+            ),
+            erasure_status(
+                "slow queries",
+                None,
+                "the text of a slow statement that names the player is kept in memory",
+                "on each node, one day after the statement began",
             ),
             erasure_status(
                 "log",

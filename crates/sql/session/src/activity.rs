@@ -29,6 +29,9 @@ const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// Capacity of the slow statement log. The oldest entry is evicted first.
 const SLOW_MAX: usize = 1_000;
 
+/// The time for which a slow statement is listed. Its text may name a player who has been forgotten since.
+const SLOW_AGE_MAX: Duration = Duration::from_hours(24);
+
 /// The registry of open connections and recent slow statements.
 #[derive(Default)]
 pub struct Activity {
@@ -149,9 +152,13 @@ impl Activity {
         sessions
     }
 
-    /// Returns the last 1,000 statements that took at least one second, each with its connection, oldest first.
+    /// Returns the last 1,000 statements of the last day that took at least one second, each with its connection,
+    /// oldest first.
     pub fn slow(&self) -> Vec<Session> {
-        lock(&self.slow).iter().cloned().collect()
+        let is_recent = |statement: &Statement| statement.began_at + SLOW_AGE_MAX > SystemTime::now();
+        let mut slow = lock(&self.slow);
+        slow.retain(|session| session.statement.as_ref().is_some_and(is_recent));
+        slow.iter().cloned().collect()
     }
 }
 
@@ -243,5 +250,7 @@ mod tests {
         drop(connections);
         drop(slot);
         assert_eq!(activity.slow().len(), 1, "a slow statement is logged when its client disconnects");
+        lock(&activity.slow)[0].statement.as_mut().expect("a statement was run").began_at -= SLOW_AGE_MAX;
+        assert!(activity.slow().is_empty(), "a slow statement is listed after a day");
     }
 }

@@ -121,6 +121,15 @@ impl Generator {
             steps.push(Step { delay: self.pause(), ..second });
         }
 
+        // An id that becomes an alias during its erasure takes its player with it, which no order of the steps does.
+        if let [Step { action: Action::Alias { device, player }, .. }, Step { action: Action::Forget(id), .. }]
+        | [Step { action: Action::Forget(id), .. }, Step { action: Action::Alias { device, player }, .. }] =
+            steps.as_mut_slice()
+            && id == device
+        {
+            id.clone_from(player);
+        }
+
         for step in &steps {
             match &step.action {
                 Action::Import(batch) => self.imports.push((step.number, batch.numbers())),

@@ -150,9 +150,11 @@ async fn attempt(
         Action::Unalias(device) => {
             client.remove_alias(game, device).await.map_err(Failure::of_client)?;
         }
-        Action::Forget(id) => {
-            client.forget_player(game, id).await.map_err(Failure::of_client)?;
-        }
+        Action::Forget(id) => match client.forget_player(game, id).await {
+            // The model expects this refusal only for an alias.
+            Ok(_) | Err(galoo_client::Error::Status { code: tonic::Code::FailedPrecondition, .. }) => {}
+            Err(error) => return Err(Failure::of_client(error)),
+        },
         Action::Transact(writes) => {
             let commit_ms = transact(&client, game, writes.iter(), &key).await?;
             // A retry may list its players in another order. The model counts the transaction once.

@@ -241,8 +241,10 @@ impl Model {
                     event.owner.clone_from(device);
                 }
             }
+            // It is refused.
+            Action::Forget(id) if self.aliases.contains_key(id) => {}
             Action::Forget(id) => {
-                let player = self.resolve(id);
+                let player = id.clone();
                 for (device, target) in &self.aliases {
                     if *target == player {
                         self.forgotten.insert(device.clone());

@@ -29,6 +29,13 @@ use crate::{
 /// The size of the blocks at which a page ends.
 const PAGE_BYTES: usize = 2 << 20;
 
+/// Returns whether a table has rows and a column `player_id`, whether or not that is its player column.
+pub fn has_player_ids(table: &LookupTable) -> Result<bool> {
+    let mut batches = StreamReader::try_new(table.rows.as_slice(), None).map_err(Error::Columns)?;
+    let has_column = batches.schema().fields().iter().any(|field| field.name().eq_ignore_ascii_case("player_id"));
+    Ok(has_column && (!table.parts.is_empty() || batches.any(|batch| !batch.is_ok_and(|rows| rows.num_rows() == 0))))
+}
+
 impl View {
     /// Returns the shard's records of all parts.
     pub fn table_parts(&self) -> Result<Vec<PartState>> {
