@@ -48,6 +48,9 @@ def correct(release: str, expected: dict[str, Any]) -> None:
                     for game in games:
                         if game.get("event_id_window_ms") == DAY_MS:
                             game["event_id_window_ms"] = 31 * DAY_MS
+                # The id of an alias is refused now. This is the changelog's upgrade step.
+                case {"request": ["galoo", "forget", "--game", "saga", "device-2"]}:
+                    check["request"][-1] = "gus"
     # The writes to a restored cluster define the game metrics again, whose minutes then have a zone.
     for check in expected["restored_after"]:
         if "FROM metric_minutes" in str(check["request"]):

@@ -15,8 +15,6 @@ from grpc_client import GrpcClient
 from grpc_operations import BATCH, PLAYER
 from world import GAME, OTHER_GAME, TOPIC, Denied, expect, expect_equal, running, wait_until
 
-FILES = {"files": {"location": "daily/events"}}
-
 
 def code(call):
     try:
@@ -76,10 +74,11 @@ def listings_show_only_granted_objects(world, client):
 
 def resuming_a_sink_needs_its_destination(world, client):
     user, sink = world.user("exporter", "analyst"), {"game": GAME, "name": "daily", "kind": "PIPE_KIND_SINK"}
-    world.cli("user", "grant", "exporter", "export", "--destination", "daily")
-    client.call(user, "Pipes.CreatePipe", {"pipe": {"game": GAME, "name": "daily", "sink": FILES}})
+    webhook = {"url": f"{world.hook}/daily", "secret": "0123456789abcdef"}
+    world.cli("user", "grant", "exporter", "export", "--destination", webhook["url"])
+    client.call(user, "Pipes.CreatePipe", {"pipe": {"game": GAME, "name": "daily", "sink": {"webhook": webhook}}})
     client.call(user, "Pipes.SetPipePaused", sink)
-    world.cli("user", "revoke", "exporter", "export", "--destination", "daily")
+    world.cli("user", "revoke", "exporter", "export", "--destination", webhook["url"])
     client.call(user, "Pipes.SetPipePaused", {**sink, "paused": True})
     expect_equal(code(lambda: client.call(user, "Pipes.SetPipePaused", sink)), "denied", "resuming")
     command = [world.binary, "sql", "--addr", world.nodes[0].grpc, "--game", GAME, "--user", user.user]

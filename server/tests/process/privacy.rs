@@ -166,7 +166,7 @@ fn an_export_has_past_values_and_numbers_that_json_lacks() {
     for change in ["old@example.com", "new@example.com", "--delete"] {
         printed(&server, &["put", "ann", "account:email", change]);
     }
-    let put = r#"{"mutations":[{"family":"stats","qualifier":"ratio","put":{"$float":"NaN"}}]}"#;
+    let put = r#"{"mutations":[{"op":"put","family":"stats","qualifier":"ratio","value":{"$float":"NaN"}}]}"#;
     let response = support::post(server.http(), "/v1/games/g/players/ann/mutate", put);
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 

@@ -229,12 +229,14 @@ fn events_are_dropped_everywhere_after_their_retention() {
     let listed = wait_until("every node has covered what is sealed", || {
         let listed = addrs.iter().map(|addr| galoo(&["rollup", "list", "--game", "g", "--addr", addr]).ok());
         let listed: Vec<_> = listed.collect::<Option<_>>()?;
-        let is_materialized =
-            |output: &serde_json::Value| output["rollups"][0]["covered"].as_u64().is_some_and(|seq| seq > 0);
-        listed.iter().all(is_materialized).then_some(listed)
+        let daily = |output: &serde_json::Value| {
+            let rollup = output["rollups"].as_array()?.iter().find(|rollup| rollup["tables"][0] == "daily")?;
+            (rollup["covered"].as_u64()? > 0).then(|| rollup.clone())
+        };
+        listed.iter().map(daily).collect::<Option<Vec<_>>>()
     });
-    assert_eq!(listed[1]["rollups"][0]["tables"], serde_json::json!(["daily", "daily_1d"]));
-    assert_eq!(listed[2]["rollups"][0]["events"].as_u64(), Some(LINES));
+    assert_eq!(listed[1]["tables"], serde_json::json!(["daily", "daily_1d"]));
+    assert_eq!(listed[2]["events"].as_u64(), Some(LINES));
     let refused = galoo(&["game", "alter", "g", "--retention", "5ms", "--addr", &addrs[0]]).expect_err("too short");
     assert!(refused.1.contains("events_retention_ms") && refused.1.contains("at least 1000"), "{refused:?}");
     // This retention expires half of the imported events, but not an event appended now.

@@ -79,7 +79,7 @@ fn games_and_topics_gain_replicas_after_the_cluster_grows() {
     nodes.launch_to_join(0, &addr);
     wait_until("the first node is initialized", || super::init(&addr).ok());
     done(nodes.ready(0));
-    galoo(&["game", "create", "g", "--shards", "2", "--addr", &addr]).expect("created");
+    galoo(&["game", "create", "g", "--shards", "2", "--replicas", "1", "--addr", &addr]).expect("created");
     galoo(&["append", "--game", "g", "p", "e", "--addr", &addr]).expect("appended");
     galoo(&["topic", "create", "t", "--addr", &addr]).expect("created");
     assert_eq!(check(&addr).0, Some(0), "one node allows nothing better");
