@@ -43,9 +43,16 @@ pub(super) struct StagedFile {
 }
 
 impl StagedFile {
-    /// Starts the file `path`, which is below `root`, and creates its directories.
+    /// Starts the file `path`, which is below `root`, and creates its directories. Fails if `root` is gone: its file
+    /// system may be unmounted, and a file in its place would be lost.
     pub(super) fn create(root: PathBuf, path: PathBuf, readers: Readers) -> io::Result<Self> {
-        readers.create_dirs(path.parent().unwrap_or(&root))?;
+        let dirs: Vec<&Path> = path.ancestors().skip(1).take_while(|dir| *dir != root).collect();
+        for dir in dirs.into_iter().rev() {
+            match fs::create_dir(dir) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                created => created.and_then(|()| readers.admit(dir))?,
+            }
+        }
         let mut number = 1u64;
         loop {
             let mut name = std::ffi::OsString::from(".");

@@ -218,6 +218,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn a_write_does_not_recreate_a_root_that_is_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        let store = DurableStore::local(root.clone(), Readers::Owner).unwrap();
+        dir.close().unwrap();
+        for name in ["file", "a/b/file"] {
+            assert!(store.put_opts(&Path::from(name), "x".into(), PutOptions::default()).await.is_err());
+            assert!(store.put_multipart(&Path::from(name)).await.is_err());
+        }
+        assert!(!root.exists());
+    }
+
+    #[tokio::test]
     async fn local_files_appear_complete_and_leave_no_temporary_files() {
         let dir = tempfile::tempdir().unwrap();
         let store = DurableStore::local(dir.path().canonicalize().unwrap(), Readers::Owner).unwrap();
