@@ -447,6 +447,11 @@ fn producers(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
             let fields = vec![("slice", number(rest)?.to_string()), ("hlc", number(rest)?.to_string())];
             ("freed event ids", fields, empty(value)?)
         }
+        RowKind::Erased => {
+            let token = ("token", format!("{:016x}", number(rest)?));
+            let hash = ("hash", hex::encode(std::mem::take(rest)));
+            ("erased player", vec![token, hash], crate::erasure::late::erased_at(value)?.0.to_string())
+        }
         RowKind::KeyOutcome => {
             let slice = ("slice", number(rest)?.to_string());
             let hash = ("hash", format!("{:016x}{:016x}", number(rest)?, number(rest)?));

@@ -116,6 +116,11 @@ fn with_numbers(keyspace: Keyspace, kind: RowKind, numbers: &[u64]) -> Vec<u8> {
     key
 }
 
+/// The key that records the erasure of the player with a token and a [hash](crate::erasure::late::player_hash).
+pub(crate) fn erased(keyspace: Keyspace, token: Token, player_hash: &[u8]) -> Vec<u8> {
+    [with_numbers(keyspace, RowKind::Erased, &[token.0]).as_slice(), player_hash].concat()
+}
+
 /// The terminator of an escaped text.
 const TEXT_END: [u8; 2] = [0, 1];
 

@@ -88,7 +88,10 @@ pub(super) async fn append(args: AppendArgs) -> Result<(), Failure> {
     } else if duplicate {
         output::line("duplicate: this idempotency key has already been applied")
     } else if stored == 0 && (!has_id || appended.skipped == 0) {
-        output::line("not stored: the game's ingest policy has quarantined or dropped the event; see galoo.quarantine")
+        output::line(
+            "not stored: the game's ingest policy has quarantined or dropped the event, or its player was erased \
+             since; see galoo.quarantine",
+        )
     } else if stored == 0 {
         output::line("duplicate: an event with this id is already stored")
     } else {

@@ -103,7 +103,8 @@ def check_retention_and_drop(cluster):
     expired = {name for name in old if len(cluster.store.read(name)) > 100_000}
     cluster.cli("game", "alter", GAME, "--retention", "30d")
     wait_until(lambda: not expired & cluster.objects(), "expired objects to be deleted")
-    expect_equal(cluster.sql("SELECT count(*) FROM events WHERE event_type = 'loot'"), [(1_000,)], "retained events")
+    # Five of the new events are the erased player's, and are dated before the erasure.
+    expect_equal(cluster.sql("SELECT count(*) FROM events WHERE event_type = 'loot'"), [(995,)], "retained events")
     cluster.cli("game", "drop", GAME)
     wait_until(lambda: not cluster.objects(), "the objects of the dropped game to be deleted")
 

@@ -76,6 +76,11 @@ fn the_snapshot_of_a_dead_reader_is_released() {
     run_script("repair/leases.py", "import psycopg", &["dead_reader"]);
 }
 
+#[test]
+fn the_earlier_events_of_a_forgotten_player_stay_gone() {
+    run_script("repair/late.py", "import httpx, psycopg", &["writers", "sources", "restored"]);
+}
+
 fn run_derived(scenario: &str) {
     run_script("repair/derived.py", "import psycopg", &[scenario]);
 }

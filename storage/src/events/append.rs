@@ -119,9 +119,10 @@ impl ApplyBatch {
         // Store the events that an earlier attempt did not store, except those whose event id is a duplicate.
         self.learn_properties(append.properties);
         let next_seq = self.state.last_seq + 1;
+        let late = self.late_events(&append.events[stored_before..])?;
         let repeated = match append.screening {
-            None => self.store_unless_repeated(&append.events[stored_before..])?,
-            Some(_) => self.store_screened(append, stored_before, &mut withheld)?,
+            None if late.is_empty() => self.store_unless_repeated(&append.events[stored_before..])?,
+            _ => self.store_screened(append, stored_before, &late, &mut withheld)?,
         };
 
         let count = u32::try_from(self.state.last_seq + 1 - next_seq).unwrap_or(u32::MAX);

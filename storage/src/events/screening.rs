@@ -68,14 +68,19 @@ impl Append<'_> {
 
 impl ApplyBatch {
     /// Carries out the verdicts from the event at `start` on. Returns the number of events with a repeated id.
+    ///
+    /// `late` is the result of [`Self::late_events`] for those events, and overrides their verdicts.
     pub(super) fn store_screened(
         &mut self,
         append: Append<'_>,
         start: usize,
+        late: &[bool],
         withheld: &mut Vec<WithheldEvent>,
     ) -> Result<usize> {
         // Dropped and rejected events leave their ids free, so that the client can send a corrected event.
-        let takes_id = |index: usize| matches!(append.verdict(index), Verdict::Store | Verdict::Quarantine);
+        let is_late = |index: usize| late.get(index - start) == Some(&true);
+        let takes_id =
+            |index: usize| !is_late(index) && matches!(append.verdict(index), Verdict::Store | Verdict::Quarantine);
         let indexes = start..append.events.len();
         let repeated = if indexes.clone().all(takes_id) {
             self.repeated(&append.events[start..])?
@@ -94,7 +99,9 @@ impl ApplyBatch {
             let verdict = append.verdict(index);
             let is_repeated = repeated.get(index - start) == Some(&true)
                 || (verdict == Verdict::Reject && self.time_of_id(event)?.is_some());
-            if is_repeated {
+            if is_late(index) {
+                found.insert(index, (Verdict::Drop, self.hlc));
+            } else if is_repeated {
                 count += 1;
                 if let Some(hlc) = self.time_of_id(&quarantine_mark(event))? {
                     found.insert(index, (Verdict::Quarantine, hlc));

@@ -21,7 +21,7 @@ const BUCKET_BITS: u32 = 8;
 /// The feature that writes a kind of row. A shard that has never used the feature has no such rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Producers, event ids and idempotency keys.
+    /// Producers, event ids, idempotency keys and erased players.
     Deduplication,
     /// Transactions across shards.
     Transactions,
@@ -115,6 +115,8 @@ pub enum Expiry {
     Age,
     /// They are deleted with the player, definition, job or transaction that they belong to.
     Owner,
+    /// They do accumulate, but each is small and needs an operator's request.
+    Never,
 }
 
 /// How a kind of row counts towards the size at which a shard is split.
@@ -227,6 +229,8 @@ row_kinds! {
     MovedBlock        = 0x17: Aliases,       Nowhere,   Both,   Anonymous,  Omitted,   Age,   Shared;
     /// `number u64 -> Move`
     Move              = 0x18: Aliases,       Nowhere,   Both,   Anonymous,  Omitted,   Owner, Shared;
+    /// `token u64, SHA-256 of the player's id -> HLC u64` of the player's last erasure.
+    Erased            = 0x19: Deduplication, Start,     Move,   Anonymous,  Omitted,   Never, Files;
     /// `producer text, HLC u64 -> SourceAppend`
     SourceAppend      = 0x20: Deduplication, Nowhere,   Both,   Anonymous,  Omitted,   Limit, Shared;
     /// `slice u64, HLC u64 -> empty`: the event ids of that command are free.

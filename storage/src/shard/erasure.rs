@@ -14,6 +14,7 @@
 //! deletes the entry once none remain. A snapshot transfer carries the entry together with the events that it hides.
 
 pub(crate) mod apply;
+pub mod late;
 
 use std::{
     collections::HashMap,

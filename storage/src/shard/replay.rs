@@ -28,6 +28,7 @@ use galoo_proto::{
     record::{Merge, ShardState},
     shard_map::ShardRanges,
 };
+use prost::Message;
 
 use super::{
     ColocatedShard, Shard, addressee,
@@ -39,6 +40,7 @@ use super::{
 use crate::{
     Error, Result,
     engine::{Engine, Family, WriteBatch},
+    erasure::late::erased_at,
     events::append::Append,
     key,
     segment::SegmentFiles,
@@ -404,7 +406,10 @@ impl Replay {
             let Some((id, replayed)) = self.owner(Token::of(&player_id)) else { continue };
             let range = replayed.shard.range();
             count += 1;
-            let outcome = self.run(id, Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id }))?;
+            let outcome = self.run(
+                id,
+                Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id, discards_late_events: false }),
+            )?;
             let Some(outcome::Result::PlayerForgotten(forgotten)) = outcome.result else {
                 return Err(inconsistent(format!("{id} rejected an erasure")));
             };
@@ -412,6 +417,32 @@ impl Replay {
             left.extend(forgotten.merged_ids.into_iter().filter(|merged| all.insert(merged.clone())));
         }
         self.write_all().map(|()| count)
+    }
+
+    /// After [`Self::forget`], makes the shards discard the [late events](crate::erasure::late) of all players in the
+    /// journal, whose entries are a token, a hash and a time. The restored sources may load them again.
+    pub fn discard_late_events<'j>(&mut self, journal: impl Iterator<Item = (Token, &'j [u8], Hlc)>) -> Result<()> {
+        self.write_all()?;
+        let mut latest = BTreeMap::<(Token, &[u8]), Hlc>::new();
+        for (token, player_hash, at) in journal {
+            latest.entry((token, player_hash)).and_modify(|latest| *latest = at.max(*latest)).or_insert(at);
+        }
+
+        let mut batch = WriteBatch::default();
+        for ReplayedShard { shard, .. } in self.shards.values_mut() {
+            let range = shard.range();
+            for (&(token, player_hash), &at) in latest.iter().filter(|((token, _), _)| range.contains(*token)) {
+                let key = key::erased(shard.keyspace, token, player_hash);
+                let stored = self.engine.get(Family::Producers, &key)?.as_deref().map(erased_at).transpose()?;
+                if stored.is_none_or(|stored| stored < at) {
+                    batch.put(Family::Producers, key, at.0.to_be_bytes().to_vec());
+                    shard.state.erased_until_ms = shard.state.erased_until_ms.max(at.millis());
+                }
+            }
+            shard.pending_batch = None;
+            batch.put(Family::Meta, key::state(shard.keyspace), shard.state.encode_to_vec());
+        }
+        self.engine.write(batch)
     }
 
     /// After [`Self::resolve`], returns each shard's group and a view of the shard, in id order.

@@ -430,7 +430,11 @@ fn the_change_log_matches_its_golden_bytes() {
     track(&mut world, TRACKED, RETENTION_MS);
     write(&mut world, 1, mutation(TRACKED, 0, Change::Put(int(2)), Some(1)));
     while maintain(&mut world, 1) {}
-    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: player_name(2) }));
+    world.apply(Body::ForgetPlayer(ForgetPlayer {
+        range: Some(TokenRange::FULL.into()),
+        player_id: player_name(2),
+        discards_late_events: false,
+    }));
     assert_eq!(kinds(&world), [ChangeKind::Put, ChangeKind::Expiry, ChangeKind::Erasure]);
 
     let inspector = Inspector::open(world.engine.clone(), [KEYSPACE]).expect("opens");

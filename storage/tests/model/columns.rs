@@ -187,7 +187,11 @@ fn end_recount(world: &mut World, commands: Vec<galoo_proto::command::Recount>) 
 
 fn forget(world: &mut World, player: &str) {
     let range = Some(TokenRange::FULL.into());
-    world.apply(Body::ForgetPlayer(galoo_proto::command::ForgetPlayer { range, player_id: player.to_owned() }));
+    world.apply(Body::ForgetPlayer(galoo_proto::command::ForgetPlayer {
+        range,
+        player_id: player.to_owned(),
+        discards_late_events: false,
+    }));
 }
 
 #[test]

@@ -80,7 +80,11 @@ fn a_replacement_is_rejected_after_another_deletion_or_an_erasure() {
     assert_eq!(rejection(world.apply(Body::DeleteEvents(replace))), Some(Reason::PreconditionFailed), "a retry");
 
     let replace = command(&world, [2], vec![event((1, 1, 2))]);
-    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p1".into() }));
+    world.apply(Body::ForgetPlayer(ForgetPlayer {
+        range: Some(TokenRange::FULL.into()),
+        player_id: "p1".into(),
+        discards_late_events: false,
+    }));
     assert_eq!(rejection(world.apply(Body::DeleteEvents(replace))), Some(Reason::PreconditionFailed));
     let found = world.view().has_events(&[1, 2, 3, 13].map(Seq)).expect("reads");
     assert_eq!(found, [false, false, true, true]);
@@ -186,7 +190,7 @@ proptest! {
                 DeletionStep::Forget(player) => {
                     let player_id = format!("p{player}");
                     expected.retain(|event| event.player_id != player_id);
-                    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id }));
+                    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id, discards_late_events: false }));
                 }
                 DeletionStep::Build => {
                     world.seal();

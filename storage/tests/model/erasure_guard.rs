@@ -29,7 +29,11 @@ fn a_guarded_transaction_is_rejected_after_an_erasure() {
     let mut seen = Hlc(0);
     for _ in 0..2 {
         assert_eq!(rejection(&mut world, Some(seen)), None);
-        world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p0".into() }));
+        world.apply(Body::ForgetPlayer(ForgetPlayer {
+            range: Some(TokenRange::FULL.into()),
+            player_id: "p0".into(),
+            discards_late_events: false,
+        }));
         assert_eq!(rejection(&mut world, Some(seen)), Some(Reason::PreconditionFailed));
         assert_eq!(world.view().row_version("p0").expect("reads"), Hlc(0));
         seen = world.view().erased();

@@ -313,6 +313,14 @@ fn the_model_stores_every_kind_of_row() {
     let mut kinds: BTreeSet<_> = model.game.rows().iter().filter_map(kind_of).collect();
     // Only an apply batch of many commands packs producers.
     model.run(GameStep::Restore);
+    model.game.apply_at(Token::of("gone"), |range| {
+        let forget = galoo_proto::command::ForgetPlayer {
+            range: Some(range.into()),
+            player_id: "gone".into(),
+            discards_late_events: true,
+        };
+        galoo_proto::command::command::Body::ForgetPlayer(forget)
+    });
     kinds.extend(model.game.rows().iter().filter_map(kind_of));
     let missing: Vec<_> = RowKind::ALL.iter().filter(|kind| !kinds.contains(kind)).collect();
     assert!(missing.is_empty(), "no feature's `fill` stores {missing:?}");

@@ -60,7 +60,11 @@ fn populated(dir: &Path, engine: Arc<dyn Engine>) -> World {
         let named = Event { event_id: format!("id{}", batch % 2), ..event((0, 33, 1)) };
         world.apply(append(None, vec![event((batch % 4, 33, 1)), named]));
         if batch == 1 {
-            world.apply(Body::ForgetPlayer(ForgetPlayer { range, player_id: "p3".into() }));
+            world.apply(Body::ForgetPlayer(ForgetPlayer {
+                range,
+                player_id: "p3".into(),
+                discards_late_events: false,
+            }));
         }
         if batch < 4 {
             world.seal();

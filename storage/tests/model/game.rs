@@ -209,7 +209,11 @@ impl Game {
 
     /// Erases a player. Returns false if a transaction has locked the player.
     pub fn forget(&mut self, player: &str) -> bool {
-        let forget = |range: TokenRange| ForgetPlayer { range: Some(range.into()), player_id: player.into() };
+        let forget = |range: TokenRange| ForgetPlayer {
+            range: Some(range.into()),
+            player_id: player.into(),
+            discards_late_events: false,
+        };
         match self.apply_at(Token::of(player), |range| Body::ForgetPlayer(forget(range))).result {
             Some(outcome::Result::PlayerForgotten(_)) => true,
             Some(outcome::Result::Locked(_)) => false,

@@ -115,7 +115,11 @@ fn the_history_starts_at_an_erasure_even_after_its_entry_is_gone() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = new_world(dir.path());
     let forget = |world: &mut World, player: &str| {
-        world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: player.into() }))
+        world.apply(Body::ForgetPlayer(ForgetPlayer {
+            range: Some(TokenRange::FULL.into()),
+            player_id: player.into(),
+            discards_late_events: false,
+        }))
     };
     let start = |world: &World| {
         let (time, limit) = world.view().history_start("p0").expect("reads");

@@ -84,7 +84,11 @@ fn keys_from_before_an_erasure_are_deleted_even_if_no_new_ones_arrive() {
     let window = || Body::SetEventIdWindow(SetEventIdWindow { window_ms: 10, id_window_ms: 0 });
     world.apply(window());
     send(&mut world, key_of(1, 7)).expect("is stored");
-    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p0".into() }));
+    world.apply(Body::ForgetPlayer(ForgetPlayer {
+        range: Some(TokenRange::FULL.into()),
+        player_id: "p0".into(),
+        discards_late_events: false,
+    }));
     let mut commands = 0;
     for _ in 0..60 {
         let is_due = galoo_storage::shard::is_expiry_due(world.shard.state(), world.shard.hlc());

@@ -165,7 +165,11 @@ fn a_merge_of_more_properties_than_columns_loses_none() {
 fn inspecting_a_segment_lists_hidden_events() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = world(dir.path(), &[vec![event((1, 5, 1)), event((2, 3, 1)), event((1, 4, 2))]]);
-    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p1".into() }));
+    world.apply(Body::ForgetPlayer(ForgetPlayer {
+        range: Some(TokenRange::FULL.into()),
+        player_id: "p1".into(),
+        discards_late_events: false,
+    }));
     assert_eq!(stored(&world).len(), 1);
     let id = galoo_proto::SegmentId(segments(&world)[0].id);
     let listed = |id| galoo_storage::inspect::segment_events(&world.view(), id).expect("opens");
@@ -260,7 +264,11 @@ fn world_after_many_rewrites(dir: &std::path::Path) -> World {
 fn an_erasure_completes_after_65535_rewrites() {
     let dir = tempfile::tempdir().expect("directory");
     let mut world = world_after_many_rewrites(dir.path());
-    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p1".into() }));
+    world.apply(Body::ForgetPlayer(ForgetPlayer {
+        range: Some(TokenRange::FULL.into()),
+        player_id: "p1".into(),
+        discards_late_events: false,
+    }));
     assert!(expire(&mut world));
     assert_eq!(clean_up(&world), 1);
     assert_eq!(segments(&world)[0].rows, 1);

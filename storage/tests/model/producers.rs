@@ -212,7 +212,7 @@ fn a_part_routed_for_another_range_is_rejected() {
                 mutations,
                 ..Default::default()
             }),
-            Body::ForgetPlayer(ForgetPlayer { range, player_id }),
+            Body::ForgetPlayer(ForgetPlayer { range, player_id, discards_late_events: false }),
         ]
     };
     for range in [halves[0], halves[1], TokenRange { start: 1, end: 0 }] {
@@ -414,7 +414,11 @@ fn event_ids_are_deduplicated_within_the_window() {
     window(&mut world, 0);
     assert_eq!(send(&mut world, start + 2 * day + 4_000, None, &[(0, "d"), (0, "e"), (0, "c")]), (1, 2));
     // A retry does not restore the events of a forgotten player.
-    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "p0".into() }));
+    world.apply(Body::ForgetPlayer(ForgetPlayer {
+        range: Some(TokenRange::FULL.into()),
+        player_id: "p0".into(),
+        discards_late_events: false,
+    }));
     assert_eq!(send(&mut world, start + 2 * day + 5_000, None, &[(0, "e"), (0, "f")]), (1, 1));
     let state = world.shard.state();
     assert_eq!((state.events, state.event_ids.unwrap_or_default().repeated), (12, 9));

@@ -226,7 +226,11 @@ fn run_index_step(world: &mut World, step: &IndexStep) {
         }
         IndexStep::DropBefore(time_ms) => _ = world.apply(Body::DropEventsBefore(DropEventsBefore { time_ms })),
         IndexStep::Forget(player) => {
-            let forget = ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: format!("p{player}") };
+            let forget = ForgetPlayer {
+                range: Some(TokenRange::FULL.into()),
+                player_id: format!("p{player}"),
+                discards_late_events: false,
+            };
             world.apply(Body::ForgetPlayer(forget));
         }
         IndexStep::Delete(remainder) => _ = deletions::correct(world, remainder, None),

@@ -253,6 +253,7 @@ fn a_flow_of_erasures_reaches_every_file() {
         world.apply(Body::ForgetPlayer(ForgetPlayer {
             range: Some(TokenRange::FULL.into()),
             player_id: format!("p{player}"),
+            discards_late_events: false,
         }));
         assert!(maintain(&world, false));
     }
@@ -290,7 +291,11 @@ fn an_erasure_waits_for_every_row_file_including_one_in_progress() {
     play(&mut world, 0);
     let pending = draft(&world, &sort_task(&world).expect("has events")).expect("writes");
     let before = world.view();
-    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: "hero".into() }));
+    world.apply(Body::ForgetPlayer(ForgetPlayer {
+        range: Some(TokenRange::FULL.into()),
+        player_id: "hero".into(),
+        discards_late_events: false,
+    }));
     world.seal();
     world.build();
     while merges::expire(&mut world) {}

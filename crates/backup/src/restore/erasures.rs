@@ -9,17 +9,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use galoo_node::Node;
 use galoo_proto::{
-    Hlc, Token,
+    ClusterVersion, Hlc, Token,
     backup::{Erasure, RepositoryRecord, backup_change::Change},
     backup_peer::GamePart,
     meta::GameRecord,
     restore::{StartRestoreRequest, start_restore_request::Purpose},
     topic::{QUARANTINE_ROW_PREFIX, SYSTEM_GAME},
 };
-use galoo_storage::shard::Replay;
+use galoo_storage::{erasure::late::player_hash, shard::Replay};
 
 use super::{Progress, RestoreError, blocking, source::Source};
-use crate::{format, repository::Repository};
+use crate::repository::Repository;
 
 /// Returns the names of the games whose erasures apply when `original` is restored as `name`: those two, and the game
 /// of which `original` is a copy. An erasure in any other copy must not change it.
@@ -73,14 +73,24 @@ pub(super) async fn journal(
 }
 
 /// Repeats a game's later erasures in its finished replay. Returns the number of erased players.
-pub(super) fn repeat(game: &GamePart, journal: &[Erasure], replay: &mut Replay) -> Result<usize, RestoreError> {
+pub(super) fn repeat(
+    game: &GamePart,
+    journal: &[Erasure],
+    version: ClusterVersion,
+    replay: &mut Replay,
+) -> Result<usize, RestoreError> {
     let Some(record) = game.record.as_ref() else { return Ok(0) };
     // The system game's other erasures removed the rows of dropped pipes, which the restore brings back.
     let is_personal = |row: &str| record.name != SYSTEM_GAME || row.starts_with(QUARANTINE_ROW_PREFIX);
     let of_game: Vec<_> = journal.iter().filter(|erasure| applies(erasure, record, &game.name)).collect();
     let times: Vec<_> = of_game.iter().map(|erasure| (Token(erasure.token), Hlc(erasure.hlc))).collect();
-    let is_player = |index: usize, player: &str| of_game[index].player_hash == format::hash(player.as_bytes());
-    Ok(replay.forget(&times, is_player, is_personal)?)
+    let is_player = |index: usize, player: &str| of_game[index].player_hash == player_hash(player);
+    let count = replay.forget(&times, is_player, is_personal)?;
+    if version >= ClusterVersion::V5 && record.name != SYSTEM_GAME {
+        let erased = of_game.iter().map(|erasure| (Token(erasure.token), &erasure.player_hash[..], Hlc(erasure.hlc)));
+        replay.discard_late_events(erased)?;
+    }
+    Ok(count)
 }
 
 /// Returns the players that related games have erased since the restored time and still list as pending. These include
@@ -120,7 +130,7 @@ pub(super) async fn pending(
     }
     let later = journal.iter().filter(|erasure| erasure.hlc > time.0 && applies(erasure, original, name));
     let repeated: BTreeSet<_> = later.map(|erasure| &erasure.player_hash).collect();
-    players.retain(|player| !repeated.contains(&format::hash(player.as_bytes())));
+    players.retain(|player| !repeated.contains(&player_hash(player)));
     players
 }
 

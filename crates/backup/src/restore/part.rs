@@ -178,11 +178,12 @@ impl Part<'_> {
         // The restoring node has read the journal earlier, and has checked that it may be used.
         let (repository, _) = self.backup.as_ref().ok_or_else(out_of_order)?;
         let journal = erasures::journal(self.node, repository, true).await?;
+        let version = self.node.local().cluster_version();
         let node = self.node.identity().node();
         self.for_each_game(move |game, replay| {
             let own = decided.iter().filter(|transaction| transaction.game == game_id(game));
             replay.resolve(own.filter_map(|transaction| transaction.resolve.clone()).collect())?;
-            let erasures = erasures::repeat(game, &journal, replay)? as u64;
+            let erasures = erasures::repeat(game, &journal, version, replay)? as u64;
             let views = replay.views()?;
             let shards = views.iter().map(|(group, view)| describe(node, *group, view)).collect::<Result<_, _>>()?;
             Ok(vec![ReplayedPart { game: game_id(game), erasures, shards }])

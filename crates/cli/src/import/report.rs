@@ -26,7 +26,7 @@ pub(crate) struct Report {
     pub(super) events: u64,
     pub(crate) stored: u64,
     pub(crate) duplicates: u64,
-    /// The events that the game's ingest policy has quarantined or dropped.
+    /// The events that the game's ingest policy has quarantined or dropped, or that precede their player's erasure.
     pub(super) withheld: u64,
     /// Why the first invalid lines were rejected.
     reasons: Vec<String>,
@@ -101,8 +101,10 @@ impl Imported {
         self.report = report;
         if self.report.withheld > 0 {
             let events = counted(self.report.withheld, "event");
-            self.warnings
-                .push(format!("the game's ingest policy has quarantined or dropped {events}; see galoo.quarantine"));
+            self.warnings.push(format!(
+                "the game's ingest policy has quarantined or dropped {events}, or their players were erased since; see \
+                 galoo.quarantine"
+            ));
         }
         for warning in &self.warnings {
             output::stderr_line(format_args!("warning: {warning}"));

@@ -96,7 +96,7 @@ impl Backups {
     /// Queues an applied erasure for the journals of all backup repositories. Returns its entry in the receipt, unless
     /// the cluster has no repository.
     pub(crate) async fn erase_in_backups(self: &Arc<Self>, game: &str, player: &str, hlc: u64) -> Option<ErasedPlace> {
-        let player_hash = ring::digest::digest(&ring::digest::SHA256, player.as_bytes()).as_ref().to_vec();
+        let player_hash = galoo_storage::erasure::late::player_hash(player);
         // Every cluster creates its own system game, whose erasures still apply to that of a backup.
         let has_root = game != galoo_proto::topic::SYSTEM_GAME;
         let root_game = self.local.meta().game(game).filter(|_| has_root).map_or(0, |record| record.root_game());

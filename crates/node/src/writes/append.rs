@@ -327,9 +327,8 @@ fn partition_batch(
     };
 
     let may_grow = batch.as_ref().is_some_and(|batch| batch.may_grow);
-    // The final version of a named source's batch can extend an earlier one. If the shard has split since, it needs the
-    // event indexes to determine which events are new.
-    let has_indexes = may_grow || screened.is_some() || batch.as_ref().is_some_and(is_import);
+    // The indexes of the events place the notices. A shard also needs them to find the new events of a batch that has
+    // grown since before a split.
     let number = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
     let batch_events = if may_grow { number(events.len()) } else { 0 };
 
@@ -341,7 +340,7 @@ fn partition_batch(
             shard: part.shard.0,
             range: Some(part.range.into()),
             events: part.indexes().map(|index| std::mem::take(&mut events[index])).collect(),
-            places: part.indexes().filter(|_| has_indexes).map(number).collect(),
+            places: part.indexes().map(number).collect(),
             after: after(&part.range),
             screening: None,
         });

@@ -5,14 +5,14 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use futures::future::try_join_all;
 use galoo_cluster::meta::MetaState;
 use galoo_proto::{
-    GameId, Hlc, RollupId, ShardId, Token,
+    ClusterVersion, GameId, Hlc, RollupId, ShardId, Token,
     admin::{ErasedPlace, Erasure, ForgetPlayerResponse, ListErasuresResponse},
     command::{self, command::Body, outcome},
     limits::{ERASURE_TIMES_MAX, ERASURES_MAX, EVENT_ID_WINDOW_MS_DEFAULT},
     meta::{GameRecord, LookupTable},
     pipes::PipeKind,
     rollup::{Erasure as Policy, Rollup},
-    topic::retention_slack_ms,
+    topic::{SYSTEM_GAME, retention_slack_ms},
     validate,
 };
 use galoo_storage::{
@@ -196,7 +196,12 @@ impl Writes {
         let footprint = self.count_player_data(shard, player).await?;
         // The quarantine goes first, so that a concurrent replay cannot store the events again.
         let quarantined = Box::pin(self.erase_quarantined(game, player)).await;
-        let forget = Body::ForgetPlayer(command::ForgetPlayer { range: None, player_id: player.to_owned() });
+        let discards_late_events = game != SYSTEM_GAME && self.local.cluster_version() >= ClusterVersion::V5;
+        let forget = Body::ForgetPlayer(command::ForgetPlayer {
+            range: None,
+            player_id: player.to_owned(),
+            discards_late_events,
+        });
         let (shard, outcome) = self.propose_for(game, Token::of(player), forget).await?;
         let forgotten = match &outcome.result {
             Some(outcome::Result::PlayerForgotten(forgotten)) => forgotten,
@@ -278,6 +283,10 @@ impl Writes {
                 "unreadable; data from before a split may remain in the files of other shards",
                 "on each node, when compaction rewrites those files; they are not listed as pending",
             ));
+        }
+        if discards_late_events {
+            let done = "a hash of the id is kept, so that events dated up to now are discarded if they arrive later";
+            statuses.push(erasure_status("late events", None, done, "never"));
         }
         let window_ms = record.map(|game| game.event_id_window_ms).filter(|window_ms| *window_ms > 0);
         let window = Duration::from_millis(window_ms.unwrap_or(EVENT_ID_WINDOW_MS_DEFAULT));

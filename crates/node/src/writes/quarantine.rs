@@ -303,7 +303,8 @@ impl Writes {
         let counted = row.clone();
         let count = blocking(move || view.count_events(&counted)).await??;
 
-        let forget = Body::ForgetPlayer(ForgetPlayer { range: None, player_id: row.clone() });
+        let forget =
+            Body::ForgetPlayer(ForgetPlayer { range: None, player_id: row.clone(), discards_late_events: false });
         let (shard, outcome) = self.propose_for(SYSTEM_GAME, token, forget).await?;
         let Some(outcome::Result::PlayerForgotten(forgotten)) = &outcome.result else {
             return Err(unexpected(shard, &outcome));

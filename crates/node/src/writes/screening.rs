@@ -7,7 +7,7 @@
 //! quarantine. They are rejected instead.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, PoisonError, RwLock},
 };
 
@@ -40,9 +40,27 @@ use crate::{
 /// The reason of an event that an earlier attempt withheld, if this one finds no violation.
 const EARLIER_VIOLATION: &str = "the event violated the game's ingest policy when it was first sent";
 
+/// The reason of a [late event](galoo_storage::erasure::late).
+const LATE: &str = "the player was erased after the event's time";
+
 /// The compiled policies, by game id.
 #[derive(Default)]
 pub(crate) struct Policies(RwLock<HashMap<u64, Arc<Policy>>>);
+
+/// Removes the late events from a part's withheld ones, and returns their sorted positions. `sent` is as in [`annotate`].
+fn take_late(part: &mut PartResult, sent: &[(u32, Token, Event)]) -> Vec<u32> {
+    let dropped = part.withheld.extract_if(.., |withheld| withheld.verdict() == Verdict::Drop);
+    let late: HashSet<(u64, u32)> = dropped.map(|withheld| (withheld.token, withheld.ordinal)).collect();
+    let mut ordinals = HashMap::<Token, u32>::new();
+    let mut positions = Vec::new();
+    for (position, token, _) in sent.iter().filter(|(_, token, _)| !late.is_empty() && part.range.contains(*token)) {
+        let ordinal = ordinals.entry(*token).or_default();
+        positions.extend(late.contains(&(token.0, *ordinal)).then_some(*position));
+        *ordinal += 1;
+    }
+    positions.sort_unstable();
+    positions
+}
 
 /// Explains a part's result to its client. Returns the part's dead letters, and adds its new violations to `counted`.
 ///
@@ -167,6 +185,29 @@ impl Writes {
         command: &[u8],
         parts: &mut [PartResult],
     ) {
+        let mut sent = Vec::new();
+        for part in parts_of(command) {
+            let events = part.places.into_iter().zip(part.events);
+            sent.extend(events.map(|(position, event)| (position, Token::of(&event.player_id), event)));
+        }
+        // The shard decides these by itself, so they need no policy.
+        let late: Vec<Vec<u32>> = parts.iter_mut().map(|part| take_late(part, &sent)).collect();
+        self.apply_verdicts(screened, &sent, parts).await;
+        for (part, late) in parts.iter_mut().zip(late).filter(|(_, late)| !late.is_empty()) {
+            let notice = |index| EventNotice { index, status: Status::Dropped.into(), message: LATE.to_owned() };
+            part.notices.retain(|notice| late.binary_search(&notice.index).is_err());
+            part.notices.extend(late.into_iter().map(notice));
+            part.notices.sort_by_key(|notice| notice.index);
+        }
+    }
+
+    /// Reports the verdicts of the game's policy, and stores the quarantined events.
+    async fn apply_verdicts(
+        self: &Arc<Self>,
+        screened: Option<&Screened>,
+        sent: &[(u32, Token, Event)],
+        parts: &mut [PartResult],
+    ) {
         let Some((screened, policy)) = screened.zip(screened.and_then(|screened| screened.policy.as_deref())) else {
             // Another node took the first attempt, with a policy that has not reached this one yet.
             for part in parts.iter_mut().filter(|part| !part.withheld.is_empty()) {
@@ -175,15 +216,10 @@ impl Writes {
             return;
         };
 
-        let mut sent = Vec::new();
-        for part in parts_of(command) {
-            let events = part.places.into_iter().zip(part.events);
-            sent.extend(events.map(|(position, event)| (position, Token::of(&event.player_id), event)));
-        }
         let mut counted = Vec::new();
         let mut letters = Vec::new();
         for part in parts.iter_mut() {
-            letters.extend(annotate(part, &sent, screened, policy, &mut counted));
+            letters.extend(annotate(part, sent, screened, policy, &mut counted));
         }
         self.count_violations(policy, &counted);
 

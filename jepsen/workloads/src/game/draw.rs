@@ -238,7 +238,7 @@ impl Generator {
         let count = 1 + self.rng.next_below(limit);
         let mut events = self.events(&sender, count);
         if self.rng.percent(30) {
-            for other in [model.players(), model.devices()].concat() {
+            for other in [model.players(), model.devices()].concat().into_iter().chain(model.forgotten_player()) {
                 let count = self.rng.next_below(4);
                 events.extend(self.events(&other, count));
             }

@@ -173,6 +173,11 @@ impl Model {
         self.active_ids('d')
     }
 
+    /// Returns a player who was forgotten. A forgotten device may be so only in one order of two steps.
+    pub(super) fn forgotten_player(&self) -> Option<String> {
+        self.forgotten.iter().rfind(|id| id.starts_with('p')).cloned()
+    }
+
     fn active_ids(&self, prefix: char) -> Vec<String> {
         let ids = (0..u32::MAX).map(|number| format!("{prefix}{number}"));
         ids.filter(|id| !self.forgotten.contains(id)).take(ACTIVE_IDS).collect()
@@ -211,7 +216,8 @@ impl Model {
     fn apply(&mut self, step: &Step) {
         match &step.action {
             Action::Append(batch) | Action::Insert(batch) | Action::Import(batch) => {
-                for (number, event) in &batch.0 {
+                // Every event is dated before the run, and so before any erasure.
+                for (number, event) in batch.0.iter().filter(|(_, event)| !self.forgotten.contains(&event.sender)) {
                     let owner = self.resolve(&event.sender);
                     self.data.events.insert(*number, Event { owner, ..event.clone() });
                 }

@@ -56,6 +56,9 @@ impl ApplyBatch {
         self.set(Family::Meta, key, erasure.encode_to_vec());
         self.state.erased_hlc = time.hlc;
         self.expire_ids_when_idle();
+        if forget.discards_late_events {
+            self.record_erased(player)?;
+        }
 
         // Later commands must not see the deleted ranges.
         self.write_now();

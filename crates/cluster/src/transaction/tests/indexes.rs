@@ -105,7 +105,14 @@ impl Game {
 
     fn forget(&mut self, player: &str) {
         let (shard, range) = self.map().find(Token::of(player));
-        self.apply(shard, Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id: player.into() }));
+        self.apply(
+            shard,
+            Body::ForgetPlayer(ForgetPlayer {
+                range: Some(range.into()),
+                player_id: player.into(),
+                discards_late_events: false,
+            }),
+        );
     }
 
     fn split_at(&mut self, start: Token) {

@@ -222,7 +222,11 @@ impl Write {
             }
             Operation::Forget(player_id) => {
                 let (shard, range) = cx.game.shards.find(Token::of(player_id));
-                let forget = ForgetPlayer { range: Some(range.into()), player_id: player_id.clone() };
+                let forget = ForgetPlayer {
+                    range: Some(range.into()),
+                    player_id: player_id.clone(),
+                    discards_late_events: false,
+                };
                 Request { shard, body: Body::ForgetPlayer(forget) }
             }
             Operation::Transact(writes) => {

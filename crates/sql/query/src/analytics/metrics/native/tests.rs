@@ -135,7 +135,11 @@ impl Game {
     }
 
     fn forget(&mut self, player: &str) {
-        let forget = ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: player.to_owned() };
+        let forget = ForgetPlayer {
+            range: Some(TokenRange::FULL.into()),
+            player_id: player.to_owned(),
+            discards_late_events: false,
+        };
         self.world.apply(Body::ForgetPlayer(forget));
     }
 
