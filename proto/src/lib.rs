@@ -157,7 +157,7 @@ pub use galoo::rollup::v1 as rollup;
 pub use galoo::value::v1 as value;
 
 /// The first location in the receipt of an erasure that has found no data.
-pub const NO_DATA_PLACE: &str = "no data";
+pub const NO_DATA_LOCATION: &str = "no data";
 
 impl From<meta::GameRecord> for admin::Game {
     fn from(record: meta::GameRecord) -> Self {

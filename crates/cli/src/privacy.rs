@@ -146,7 +146,7 @@ pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
     }
     let at = output::time_text(forgotten_at_ms.cast_signed());
     let name = escape::terminal_line(&player);
-    if receipt.places.first().is_some_and(|location| location.place == galoo_proto::NO_DATA_PLACE) {
+    if receipt.places.first().is_some_and(|location| location.place == galoo_proto::NO_DATA_LOCATION) {
         output::line(format_args!("found no data of {name} at {at}; the erasure is recorded all the same"))?;
     } else {
         let (seq, shard) = (receipt.through_seq, receipt.shard);

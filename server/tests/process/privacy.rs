@@ -204,8 +204,8 @@ fn the_receipt_names_the_tables_and_rollups_that_keep_the_player() {
         printed(&server, &["sql", "-c", statement]);
     }
     let receipt = json(&server, &["forget", "ann"]);
-    let incomplete = receipt["places"].as_array().expect("places").iter().filter(|place| place["incomplete"] == true);
-    let mut names: Vec<_> = incomplete.filter_map(|place| place["place"].as_str()).collect();
+    let incomplete = receipt["places"].as_array().expect("places").iter().filter(|entry| entry["incomplete"] == true);
+    let mut names: Vec<_> = incomplete.filter_map(|entry| entry["place"].as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["rollup firsts", "rollup nicks", "table contacts"], "{receipt}");
     assert!(server.stop().success());

@@ -73,7 +73,7 @@ fn an_erasure_in_a_copy_does_not_affect_restores_of_the_original() {
 }
 
 #[test]
-fn only_a_successor_adds_its_erasures_to_the_backups_of_another_cluster() {
+fn the_erasures_of_a_staging_cluster_do_not_reach_the_original_backups() {
     run_script("restore/erasures.py", "import httpx", &["staging"]);
 }
 

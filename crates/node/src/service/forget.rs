@@ -4,7 +4,7 @@
 //! still finds the others.
 
 use galoo_proto::{
-    NO_DATA_PLACE,
+    NO_DATA_LOCATION,
     admin::{ErasedPlace, ForgetPlayerRequest, ForgetPlayerResponse},
     record::Identity,
     validate,
@@ -95,10 +95,12 @@ impl Service {
         }
 
         // The erasure is journaled anyway, because backups may have the id.
-        let is_empty = |place: &ErasedPlace| place.count.map_or(place.place != "events", |count| count == 0);
+        let is_empty = |entry: &ErasedPlace| entry.count.map_or(entry.place != "events", |count| count == 0);
         if receipt.places.iter().all(is_empty) {
             let done = "no state or event was found under this id; ids are case-sensitive".to_owned();
-            receipt.places.insert(0, ErasedPlace { place: NO_DATA_PLACE.to_owned(), done, ..ErasedPlace::default() });
+            receipt
+                .places
+                .insert(0, ErasedPlace { place: NO_DATA_LOCATION.to_owned(), done, ..ErasedPlace::default() });
         }
         Ok(receipt)
     }
