@@ -88,7 +88,8 @@ def corrections(binary):
         order = {"ts": "2025-03-01T19:00:00Z", "event": "purchase", "price": 7}
         file.write_text("".join(json.dumps({"player_id": f"p{n}", **order}) + "\n" for n in range(20)))
         cluster.cli("import", "--game", "g", str(file))
-        lake.publish(20)
+        # The order of p2 is dated before her erasure.
+        lake.publish(19)
         cluster.cli("import", "--game", "g", "--undo", str(file))
         lake.publish(0)
         expect(untouched <= lake.files(), "a file without removed events was rewritten")
