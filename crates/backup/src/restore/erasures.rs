@@ -139,8 +139,8 @@ fn is_reporting(node: &Node, source: &Source) -> bool {
     node.meta().backups().repositories.iter().any(|existing| existing.id == source.repository.marker().id)
 }
 
-/// Fails unless a restore from another cluster's repository states its purpose. Neither default is safe: the erasures
-/// of a copy would remove live players from the original's backups, and without those of a successor, players return.
+/// Fails unless a restore from another cluster's repository states its purpose. Neither default is safe: a copy's
+/// erasures would remove active players from the original's backups, and a replacement's must apply to them.
 pub(super) fn check_purpose(node: &Node, source: &Source, request: &StartRestoreRequest) -> Result<(), RestoreError> {
     if request.dry_run || source.cluster_id() == node.identity().cluster_id {
         return Ok(());

@@ -101,8 +101,8 @@ impl ServedSnapshots {
 
     fn get(&self, snapshot_id: u64) -> Result<ServedSnapshot, Status> {
         let mut served = self.lock();
-        let gone = || Status::not_found("the read snapshot is no longer available");
-        let snapshot = served.get_mut(&snapshot_id).ok_or_else(gone)?;
+        let not_found = || Status::not_found("the read snapshot is no longer available");
+        let snapshot = served.get_mut(&snapshot_id).ok_or_else(not_found)?;
         snapshot.used_at = Instant::now();
         Ok(snapshot.clone())
     }
