@@ -74,6 +74,7 @@ nav:
           - Godot: repository/sdk/godot/README.md
           - C++: repository/sdk/cpp/README.md
       - backends/support-tools.md
+      - backends/erasure.md
       - repository/examples/README.md
   - Moving data:
       - moving-data/import.md

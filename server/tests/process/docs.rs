@@ -163,6 +163,11 @@ fn support_tool_examples_run() {
 }
 
 #[test]
+fn erasure_examples_run() {
+    run_examples("docs/backends/erasure.md");
+}
+
+#[test]
 fn import_examples_run() {
     run_examples("docs/moving-data/import.md");
 }
