@@ -317,13 +317,19 @@ impl Client {
 
     /// Erases a player's state and events, and returns a receipt that lists each location of the player's data.
     pub async fn forget_player(&self, game: &str, player_id: &str) -> Result<admin::ForgetPlayerResponse> {
-        let request = admin::ForgetPlayerRequest { game: game.to_owned(), player_id: player_id.to_owned() };
+        let request =
+            admin::ForgetPlayerRequest { game: game.to_owned(), player_id: player_id.to_owned(), ..Default::default() };
         self.admin(&request, |mut admin, request| async move { admin.forget_player(request).await }).await
     }
 
-    /// Lists the forgotten players whose events may still be in the connected node's files.
+    /// Lists the holders on the connected node whose files may still have data of forgotten players.
     pub async fn list_erasures(&self, game: &str) -> Result<admin::ListErasuresResponse> {
-        let request = admin::ListErasuresRequest { game: game.to_owned() };
+        self.list_erasures_of(game, "").await
+    }
+
+    /// Like [`Self::list_erasures`], for one player. An empty id stands for all.
+    pub async fn list_erasures_of(&self, game: &str, player_id: &str) -> Result<admin::ListErasuresResponse> {
+        let request = admin::ListErasuresRequest { game: game.to_owned(), player_id: player_id.to_owned() };
         self.admin(&request, |mut admin, request| async move { admin.list_erasures(request).await }).await
     }
 

@@ -23,6 +23,8 @@ pub(crate) struct LagTracker {
     samples: VecDeque<(u64, u64)>,
     /// The voters for which the lag limits are suspended.
     exempt: BTreeMap<u64, LaggingVoter>,
+    /// The entries up to this index are retained for no voter.
+    pub(crate) released_index: u64,
 }
 
 struct LaggingVoter {
@@ -87,7 +89,7 @@ impl LagTracker {
                 last - matched.min(last) <= limits.lag_entries_max && self.bytes_after(matched) <= limits.lag_bytes_max;
             near || self.exempt.contains_key(voter)
         });
-        retained.map(|(_, matched)| *matched).min().unwrap_or(last)
+        retained.map(|(_, matched)| *matched).min().unwrap_or(last).max(self.released_index)
     }
 }
 
@@ -109,6 +111,8 @@ mod tests {
         let mut lag = LagTracker::default();
         assert_eq!(lag.truncation_limit(&[(1, 100), (2, 90)], 50, 100, &LIMITS), 90);
         assert_eq!(lag.truncation_limit(&[(1, 100), (2, 89)], 50, 100, &LIMITS), 100);
+        let released = LagTracker { released_index: 95, ..LagTracker::default() };
+        assert_eq!(released.truncation_limit(&[(1, 100), (2, 90)], 50, 100, &LIMITS), 95);
         for index in 91..=100 {
             lag.appended(index, 1 << 20);
         }

@@ -500,6 +500,13 @@ impl RaftLoop {
         }
     }
 
+    /// Lets later truncations remove the entries up to `index` even if a voter lacks them. It then needs a snapshot.
+    pub fn release_entries(&mut self, group: GroupId, index: u64) {
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            replica.release_entries(index);
+        }
+    }
+
     /// Truncates a group's log up to `persisted`, unless that removes fewer than `entries_min` entries. The next ready
     /// batch writes the truncation.
     ///

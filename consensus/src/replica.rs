@@ -722,6 +722,11 @@ impl Replica {
         self.node.store().record.keyspace
     }
 
+    /// Stops retaining the entries up to `index` for lagging members.
+    pub(crate) fn release_entries(&mut self, index: u64) {
+        self.lag.released_index = self.lag.released_index.max(index);
+    }
+
     /// Truncates the log up to `index`, which must be applied durably, but retains the entries that lagging members or
     /// snapshots need. Does nothing if fewer than `entries_min` entries would be removed.
     pub(crate) fn truncate_log(&mut self, index: u64, entries_min: u64) -> Result<()> {

@@ -14,6 +14,7 @@ pub mod document;
 pub mod duration;
 pub mod entity;
 pub mod hlc;
+pub mod holder;
 pub mod ids;
 pub mod index;
 pub mod job;

@@ -115,8 +115,6 @@ pub const REDIS_TRANSACTION_BYTES_MAX: usize = 24 << 20;
 pub const TRANSACTION_RESULT_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the cells that a transaction replaces or deletes in one shard.
 pub const TRANSACTION_REPLACED_BYTES_MAX: u64 = 32 << 20;
-/// Maximum number of aliases of one player.
-pub const ALIASES_PER_PLAYER_MAX: usize = 100;
 /// Maximum number of pairs in one `Alias` request.
 pub const ALIAS_PAIRS_MAX: usize = 1_000;
 /// Maximum number of locked players in a shard. Further transactions wait.
@@ -183,8 +181,11 @@ pub const DISPLAY_NAME_BYTES_MAX: usize = 256;
 pub const DESCRIPTION_BYTES_MAX: usize = 1 << 10;
 /// Maximum length of an application's path to the player id.
 pub const PLAYER_PATH_BYTES_MAX: usize = 256;
-/// Maximum number of a game's properties that get their own column, and of names in a shard's property catalog.
+/// Maximum number of properties that a game or a shard lists. A statement can still name any other.
 pub const PROPERTIES_MAX: u64 = 2_000;
+/// Maximum number of properties, and of a family's cells, that a statement can still name after their last value has
+/// gone. It applies to each shard.
+pub const REMOVED_NAMES_MAX: usize = 10_000;
 /// Maximum number of declared properties in a game.
 pub const DECLARED_PROPERTIES_MAX: usize = 1_000;
 /// Maximum number of indexed event properties in a game. Each index has a copy of the events with its property.

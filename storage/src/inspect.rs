@@ -340,6 +340,10 @@ fn meta(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
 
 fn column(rest: &mut &[u8], value: &[u8]) -> Result<RowDescription> {
     let kind = tag(rest)?;
+    if kind == key::UNLISTED_PROPERTY {
+        let hash = format!("{:016x}{:016x}", number(rest)?, number(rest)?);
+        return Ok(("unlisted property", vec![("hash", hash)], message::<record::Property>(value)?));
+    }
     let mut fields = vec![("group", format!("{:016x}", number(rest)?))];
     if kind == key::COLUMN_GROUP {
         return Ok(("column group", fields, format!("{value:?}")));

@@ -18,6 +18,7 @@
 //!             ... | 0x17 0x00 group u64                               -> state u8 (see `columns`)
 //!             ... | 0x17 0x01 group u64, family text, qualifier text  -> column (see `columns`)
 //!             ... | 0x17 0x02 group u64, family text, hash u64        -> the same, for a removed qualifier
+//!             ... | 0x17 0x03 hash u128                               -> Property that is not listed
 //!             ... | 0x14                                              -> TrackedFamilies
 //! cells       ... | token u64, player text, 0x00                      -> row header (see `cell`)
 //!             ... | token u64, player text, 0x01, family text, qualifier text

@@ -602,7 +602,7 @@ fn check_reads(view: &View, events: &[(u64, Event)]) {
 
 fn forget(world: &mut World, model: &mut Model, player: &str) {
     let (range, player_id) = (Some(TokenRange::FULL.into()), player.to_owned());
-    let outcome = world.apply(Body::ForgetPlayer(ForgetPlayer { range, player_id, discards_late_events: false }));
+    let outcome = world.apply(Body::ForgetPlayer(ForgetPlayer { range, player_id, ..Default::default() }));
     let Some(outcome::Result::PlayerForgotten(forgotten)) = outcome.result else { panic!("{outcome:?}") };
     assert_eq!(forgotten.through_seq, model.events.len() as u64);
     let (hlc, player, through) = (forgotten.hlc, player.to_owned(), forgotten.through_seq);

@@ -85,6 +85,8 @@ impl SharedLog {
             target_file_size: ReadableSize((bytes / 8).clamp(1, FILE_BYTES_MAX)),
             batch_compression_threshold: ReadableSize(COMPRESSED_BYTES_MIN),
             purge_threshold: ReadableSize((bytes / 2).max(1)),
+            // A recycled file would keep the bytes of erased players until they are overwritten.
+            enable_log_recycle: false,
             ..Config::default()
         };
 
@@ -153,6 +155,24 @@ impl SharedLog {
         let groups = self.engine.purge_expired_files()?;
         synced.advance()?;
         Ok(groups.into_iter().map(GroupId).collect())
+    }
+
+    /// Copies the live data to new files and deletes all others, so that no truncated entry is left on disk. Writes wait
+    /// while the entries since the last purge are copied.
+    ///
+    /// # Panics
+    /// After an I/O error, which the engine does not return from these calls.
+    pub fn rewrite(&self) -> Result<()> {
+        let mut synced =
+            self.synced.lock().expect("an earlier purge panicked and left the Raft log in an unknown state");
+        self.engine.purge_manager().must_rewrite_rewrite_queue();
+        synced.advance()?;
+
+        // Unlike a purge, this call would delete a file whose last write has not reached the engine's index yet.
+        let writes = self.batch.lock().expect("an earlier write panicked and left the Raft log in an unknown state");
+        self.engine.purge_manager().must_rewrite_append_queue(None, None);
+        drop(writes);
+        synced.advance()
     }
 
     /// Reads the closed log files and verifies them as [`SharedLog::open`] does.

@@ -183,7 +183,9 @@ async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) 
     nodes.sort_by_key(|node| node.id);
     let mut erasures = Vec::new();
     for node in nodes {
-        let pending = client.connect_to_node(&node.addr).await?.list_erasures(game).await?;
+        let pending =
+            client.connect_to_node(&node.addr).await?.list_erasures_of(game, player.unwrap_or_default()).await?;
+        // A node of the previous release lists all players.
         let matching =
             pending.erasures.into_iter().filter(|erasure| player.is_none_or(|player| erasure.player_id == player));
         erasures.extend(matching.map(|erasure| (node.id, erasure)));
@@ -191,7 +193,13 @@ async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) 
     if json {
         let object = |(node, erasure): &(u64, galoo_proto::admin::Erasure)| {
             let forgotten_at_ms = Hlc(erasure.hlc).millis();
-            json!({"node": node, "shard": erasure.shard, "player_id": erasure.player_id, "forgotten_at_ms": forgotten_at_ms})
+            json!({
+                "node": node,
+                "shard": erasure.shard,
+                "player_id": erasure.player_id,
+                "forgotten_at_ms": forgotten_at_ms,
+                "holder": erasure.holder,
+            })
         };
         output::line(serde_json::Value::from(erasures.iter().map(object).collect::<Vec<_>>()))
     } else if erasures.is_empty() {
@@ -199,8 +207,14 @@ async fn pending(client: &Client, game: &str, player: Option<&str>, json: bool) 
     } else {
         let row = |(node, erasure): (u64, galoo_proto::admin::Erasure)| {
             let at = output::time_text(Hlc(erasure.hlc).millis().cast_signed());
-            vec![format!("n{node}"), format!("s{}", erasure.shard), erasure.player_id, at]
+            vec![
+                format!("n{node}"),
+                format!("s{}", erasure.shard),
+                escape::terminal_line(&erasure.player_id).to_string(),
+                at,
+                erasure.holder,
+            ]
         };
-        output::table(&["node", "shard", "player", "forgotten at"], erasures.into_iter().map(row))
+        output::table(&["node", "shard", "player", "forgotten at", "holder"], erasures.into_iter().map(row))
     }
 }

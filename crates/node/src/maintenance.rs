@@ -7,9 +7,11 @@ pub(crate) mod derived;
 pub(crate) mod divergence;
 pub(crate) mod history_gc;
 pub(crate) mod indexer;
+pub(crate) mod log_eraser;
 pub(crate) mod manual_compaction;
 pub(crate) mod merger;
 pub(crate) mod offloader;
+mod pending_erasures;
 mod purges;
 pub(crate) mod recounter;
 pub(crate) mod repair;
@@ -22,7 +24,7 @@ pub(crate) mod sparse_rows;
 
 use std::sync::Arc;
 
-use self::{divergence::Divergence, manual_compaction::ManualCompactions, purges::Purges};
+use self::{divergence::Divergence, log_eraser::LogRenewals, manual_compaction::ManualCompactions, purges::Purges};
 use crate::{Clock, LocalNode, Reads, runtime::driver::FailingWork};
 
 /// The state that storage workers share with requests: manual compactions, offloading and integrity checks.
@@ -32,6 +34,7 @@ pub struct Maintenance {
     pub(crate) reads: Arc<Reads>,
     manual_compactions: ManualCompactions,
     purges: Purges,
+    pub(crate) log_renewals: LogRenewals,
     /// The replicas that this node has found to differ from its own.
     divergence: Divergence,
     pub(crate) failing_work: FailingWork,
@@ -47,6 +50,7 @@ impl Maintenance {
             reads: reads.clone(),
             manual_compactions: ManualCompactions::default(),
             purges: Purges::default(),
+            log_renewals: LogRenewals::default(),
             divergence: Divergence::default(),
             failing_work: FailingWork::default(),
             derived: derived::Findings::default(),

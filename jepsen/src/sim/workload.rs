@@ -159,7 +159,7 @@ impl Writer {
     /// Starts to forget a player. The writer must be idle. A delayed duplicate can erase the player's later events.
     pub(super) fn forget(&mut self, player_id: String) {
         let token = Token::of(&player_id);
-        let body = Body::ForgetPlayer(ForgetPlayer { range: None, player_id, discards_late_events: false });
+        let body = Body::ForgetPlayer(ForgetPlayer { range: None, player_id, ..Default::default() });
         self.pending = Some(PendingWrite { token, body, call: None });
     }
 

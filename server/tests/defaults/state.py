@@ -76,6 +76,19 @@ def cell_ttl(binary):
         expect(expiry_after("later:visits", "--increment", "1") is not None, "an older cell did not get the TTL")
 
 
+def text_score(binary):
+    """A leaderboard would ignore a number that is written as a string."""
+    with standalone(binary) as (cluster, api):
+        cluster.cli("leaderboard", "create", "--game", "g", "top", "--cell", "stats:score")
+
+        def status(cells):
+            return api.send("POST", "players/ann/mutate", {"mutations": mutations("put", cells)}).status_code
+
+        expect_equal([status({"stats:score": score}) for score in ("9000", "61.5", " -1")], [409] * 3, "text scores")
+        for cells in ({"stats:score": 9000}, {"stats:score": "banned"}, {"stats:build": "1.10"}):
+            expect_equal(status(cells), 200, f"the status of {cells}")
+
+
 def reordered_transaction(binary):
     """An idempotency key belongs to the set of a transaction's players."""
     with standalone(binary) as (cluster, api):
@@ -261,6 +274,7 @@ def violated_invariant(binary):
 if __name__ == "__main__":
     run_scenarios(
         cell_ttl,
+        text_score,
         reordered_transaction,
         timed_out_write,
         event_id_window,

@@ -34,7 +34,8 @@ LIMIT_ROWS = {
         "Properties per event": "EVENT_PROPERTIES_MAX",
         "JSON nesting": "JSON_DEPTH_MAX",
         "Append batch": "BATCH_EVENTS_MAX BATCH_BYTES_MAX",
-        "Properties with their own": "PROPERTIES_MAX",
+        "Properties that `SELECT *`": "PROPERTIES_MAX",
+        "Names without a value": "REMOVED_NAMES_MAX",
         "Declared properties": "DECLARED_PROPERTIES_MAX",
         "[Indexed properties]": "PROPERTY_INDEXES_MAX",
         "Values that a SQL filter": "LOOKUP_VALUES_MAX",
@@ -55,7 +56,7 @@ LIMIT_ROWS = {
         "Undeclared id prefixes": "ID_PREFIXES_MAX",
         "Cells that": "LISTED_CELLS_MAX",
     },
-    "Aliases": {"Aliases of a player": "ALIASES_PER_PLAYER_MAX", "Pairs": "ALIAS_PAIRS_MAX"},
+    "Aliases": {"Pairs": "ALIAS_PAIRS_MAX"},
     "Player state": {
         "Family name": "FAMILY_BYTES_MAX",
         "Declared families": "FAMILIES_MAX",

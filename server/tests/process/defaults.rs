@@ -27,6 +27,11 @@ fn mixed_scores_are_ordered_by_their_numbers() {
 }
 
 #[test]
+fn a_score_must_not_be_a_number_in_a_string() {
+    run("state", "text_score");
+}
+
+#[test]
 fn a_failed_request_reports_the_events_that_it_stored() {
     run("queries", "early_commit");
 }

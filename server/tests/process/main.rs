@@ -30,6 +30,7 @@ mod examples;
 mod exports;
 mod game_metrics;
 mod game_name;
+mod holders;
 mod http_api;
 mod idempotent_commands;
 mod in_process;

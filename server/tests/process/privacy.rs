@@ -91,6 +91,7 @@ fn rollup_rows_of_a_player_are_exported_and_erased() {
         ("events", Some(4)),
         ("rollup by_player", Some(3)),
         ("rollup by_type", None),
+        ("column names", None),
         ("late events", None),
         ("event ids", None),
         ("answers", None),

@@ -81,6 +81,22 @@ fn the_earlier_events_of_a_forgotten_player_stay_gone() {
     run_script("repair/late.py", "import httpx, psycopg", &["writers", "sources", "restored"]);
 }
 
+#[test]
+fn an_erasure_reaches_all_ids_and_tables_of_a_player_and_no_other() {
+    run_script("repair/identities.py", "import httpx, psycopg", &["many_aliases", "restored_aliases", "tables"]);
+}
+
+#[test]
+fn junk_names_change_no_other_column_and_leave_with_their_values() {
+    run_script("repair/names.py", "import httpx, psycopg", &["junk", "cells"]);
+}
+
+#[test]
+fn a_forgotten_player_is_in_no_file_of_three_nodes() {
+    let faketime = galoo_harness::faketime().expect("libfaketime is installed");
+    run_script("repair/marker.py", "import httpx, psycopg, pyarrow", &[faketime.to_str().expect("UTF-8")]);
+}
+
 fn run_derived(scenario: &str) {
     run_script("repair/derived.py", "import psycopg", &[scenario]);
 }

@@ -87,7 +87,10 @@ impl RocksEngine {
         if let Some(torn) = manifest::check(dir)? {
             torn.truncate()?;
         }
-        let mut database = rocksdb::Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
+        // The manifest has the first and the last key of each file, and so ids of players. With these limits, every
+        // change starts a new manifest, which forgets the files that earlier changes have deleted.
+        let settings = "avoid_flush_during_shutdown=true;max_manifest_file_size=1;max_manifest_space_amp_pct=0";
+        let mut database = rocksdb::Options::default().get_options_from_string(settings)?;
         database.create_if_missing(true);
         database.create_missing_column_families(true);
         database.set_atomic_flush(true);

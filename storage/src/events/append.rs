@@ -117,7 +117,7 @@ impl ApplyBatch {
         }
 
         // Store the events that an earlier attempt did not store, except those whose event id is a duplicate.
-        self.learn_properties(append.properties);
+        self.learn_properties(append.properties)?;
         let next_seq = self.state.last_seq + 1;
         let late = self.late_events(&append.events[stored_before..])?;
         let repeated = match append.screening {

@@ -21,7 +21,7 @@ use prost::Message;
 pub(crate) use self::retention::step_ms;
 pub use self::{
     deletion::{commit_deletions, completed_deletions},
-    erasure::{choose_erasure, clean, commit_clean, rewrite_rows},
+    erasure::{choose_erasure, clean, commit_clean, rewrite_names, rewrite_rows},
     merge::{MergeMode, RetiredFiles, choose_merge, commit_merge, merge_segments},
     retention::{ExpiryAction, choose_expired, commit_drop, events_from, materialized_seq, retain_filter},
 };

@@ -133,19 +133,26 @@ impl View {
         Ok(decoded("identity", row)?.unwrap_or_default())
     }
 
-    /// Returns the aliases that one of the imports `sources` has created. Reads all identity rows.
-    pub fn aliases_from(&self, sources: &[String]) -> Result<Vec<String>> {
-        let mut aliases = Vec::new();
+    /// Passes each id of the shard that has an identity row to `visit`, with that row.
+    pub(crate) fn visit_identities(&self, visit: &mut dyn FnMut(String, Identity)) -> Result<()> {
         let range = RowKind::Identity.all(self.keyspace());
         let mut rows = self.reader().rows(Family::Producers, &range.start..&range.end, Direction::Forward)?;
         while let Some((key, row)) = rows.next()? {
-            if let (alias, [key::IDENTITY_ROW]) = player_of(key)?
-                && self.range().contains(Token::of(&alias))
-                && sources.contains(&Identity::decode(row).map_err(|error| Error::row("identity", error))?.source)
+            if let (id, [key::IDENTITY_ROW]) = player_of(key)?
+                && self.range().contains(Token::of(&id))
             {
-                aliases.push(alias);
+                visit(id, Identity::decode(row).map_err(|error| Error::row("identity", error))?);
             }
         }
+        Ok(())
+    }
+
+    /// Returns the aliases that one of the imports `sources` has created. Reads all identity rows.
+    pub fn aliases_from(&self, sources: &[String]) -> Result<Vec<String>> {
+        let mut aliases = Vec::new();
+        self.visit_identities(&mut |alias, identity| {
+            aliases.extend(sources.contains(&identity.source).then_some(alias))
+        })?;
         Ok(aliases)
     }
 

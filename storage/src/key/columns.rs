@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use galoo_proto::Keyspace;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::{QUALIFIER, prefix_range, push_text, tagged, take_text, take_u64};
 use crate::columns::{CellName, IdGroup};
@@ -16,6 +16,11 @@ pub(crate) const COLUMN_GROUP: u8 = 0;
 pub(crate) const COLUMN_ENTRY: u8 = 1;
 /// The second tag of the row of a column whose name has been removed.
 pub(crate) const REMOVED_COLUMN: u8 = 2;
+/// The second tag of the row of an [unlisted property](crate::properties::apply).
+pub(crate) const UNLISTED_PROPERTY: u8 = 3;
+
+/// The hash that stands for the name of an unlisted property.
+pub(crate) type NameHash = [u8; 16];
 
 fn of_group(keyspace: Keyspace, tag: u8, group: IdGroup) -> Vec<u8> {
     let mut key = tagged(keyspace, COLUMNS);
@@ -81,8 +86,29 @@ pub(crate) fn push_removed_qualifier(key: &mut Vec<u8>, qualifier: &str) {
 
 /// The key of one of a group's removed columns.
 pub(crate) fn removed_column(keyspace: Keyspace, group: IdGroup, family: &str, qualifier: &str) -> Vec<u8> {
-    let mut key = of_group(keyspace, REMOVED_COLUMN, group);
-    push_text(&mut key, family.as_bytes());
+    let mut key = removed_of_family(keyspace, group, family).start;
     push_removed_qualifier(&mut key, qualifier);
     key
+}
+
+/// The range of the removed columns of one family in a group.
+pub(crate) fn removed_of_family(keyspace: Keyspace, group: IdGroup, family: &str) -> Range<Vec<u8>> {
+    let mut key = of_group(keyspace, REMOVED_COLUMN, group);
+    push_text(&mut key, family.as_bytes());
+    prefix_range(key)
+}
+
+/// Returns the hash of a property's name.
+pub(crate) fn name_hash(name: &str) -> NameHash {
+    xxh3_128(name.as_bytes()).to_be_bytes()
+}
+
+/// The key of the unlisted property whose name has `hash`.
+pub(crate) fn unlisted_property(keyspace: Keyspace, hash: &[u8]) -> Vec<u8> {
+    [tagged(keyspace, COLUMNS).as_slice(), &[UNLISTED_PROPERTY], hash].concat()
+}
+
+/// The range of all keys of [`unlisted_property`].
+pub(crate) fn unlisted_properties(keyspace: Keyspace) -> Range<Vec<u8>> {
+    prefix_range(unlisted_property(keyspace, &[]))
 }

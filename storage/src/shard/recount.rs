@@ -4,8 +4,8 @@
 //! and later writes widen again. A column whose values have been [mixed](Profile::is_mixed) takes its type from the
 //! live kinds, so repairing the odd values restores the type. Other columns keep theirs.
 //!
-//! A recount also removes the names of cells that no row has any more, because a qualifier may be personal data, and a
-//! family of ids would keep every id ([`crate::columns`]).
+//! A recount also removes the names of the cells and properties that have no readable value, because a name may be
+//! personal data or junk, and a family of ids would keep every id ([`crate::columns`], [`crate::properties::apply`]).
 //!
 //! The leader proposes a command that *begins* the recount, after which each entry notes the kinds that are written to
 //! it. A [`Pass`] then reads the values, in steps with different views. Each value that exists at the end was either
@@ -13,14 +13,14 @@
 
 mod apply;
 mod cells;
+mod names;
 mod properties;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use galoo_proto::command::Recount;
 
-pub use self::properties::Witnesses;
-use self::{cells::CellCounts, properties::PropertyCounts};
+use self::{cells::CellCounts, names::NameCounts, properties::PropertyCounts};
 #[cfg(doc)]
 use crate::properties::Profile;
 use crate::{Result, view::View};
@@ -35,34 +35,57 @@ pub struct Scope {
     pub has_properties: bool,
     /// Properties that may be mixed only together with the values of other shards.
     pub mixed_in_game: BTreeSet<String>,
-    /// Whether it examines the cells that are mixed or belong to a large family.
+    /// Whether it examines the cells.
     pub has_cells: bool,
-    /// Whether it examines every cell that precedes the last erasure or split.
-    pub has_departures: bool,
+    /// Whether its commands may use shard format 14. With `has_properties`, it then also examines their names.
+    pub has_format_14: bool,
     /// The key of the first column to examine, from [`Pass::next_column`].
     pub first_column: Vec<u8>,
+}
+
+/// Where a pass has found the values that keep entries as they are. Such a value usually stays, so the next pass looks
+/// there first.
+#[derive(Clone, Debug, Default)]
+pub struct Witnesses {
+    /// For each mixed property, a sequence number in the source that completed its kinds.
+    properties: HashMap<String, u64>,
+    /// The keys of the cells of rare columns, without the keyspace. `None` if the pass has not examined the cells.
+    cells: Option<BTreeSet<Vec<u8>>>,
+}
+
+impl Witnesses {
+    /// Adds newer witnesses.
+    pub fn extend(&mut self, newer: Self) {
+        self.properties.extend(newer.properties);
+        self.cells = newer.cells.or(self.cells.take());
+    }
 }
 
 /// One reading of a shard's values, which ends as soon as they account for every entry.
 pub struct Pass {
     properties: PropertyCounts,
+    names: NameCounts,
     cells: CellCounts,
 }
 
 impl Pass {
     /// Chooses the entries to examine. `witnesses` are those of the previous pass.
     pub fn new(view: &View, scope: &Scope, witnesses: &Witnesses) -> Result<Self> {
-        Ok(Self { properties: PropertyCounts::new(view, scope, witnesses)?, cells: CellCounts::new(view, scope)? })
+        Ok(Self {
+            properties: PropertyCounts::new(view, scope, witnesses)?,
+            names: NameCounts::new(view, scope)?,
+            cells: CellCounts::new(view, scope, witnesses)?,
+        })
     }
 
     /// Reads one source of events or one page of cells. Returns whether the pass has ended.
     pub fn step(&mut self, view: &View) -> Result<bool> {
-        Ok(self.properties.step(view)? && self.cells.step(view)?)
+        Ok(self.properties.step(view)? && self.names.step(view)? && self.cells.step(view)?)
     }
 
-    /// Returns where the values were found that keep properties as they are.
+    /// Returns where the values were found that keep entries as they are.
     pub fn witnesses(&self) -> Witnesses {
-        self.properties.witnesses()
+        Witnesses { properties: self.properties.witnesses(), cells: self.cells.witnesses.clone() }
     }
 
     /// Returns the key of the first column that did not fit into the pass.
@@ -74,8 +97,9 @@ impl Pass {
     /// begun after the recount `begun_hlc`.
     pub fn commands(&self, begun_hlc: u64) -> Vec<Recount> {
         let command = || Recount { begun_hlc, ..Recount::default() };
-        let columns = self.cells.changes();
-        let mut commands: Vec<_> = columns
+        let mut commands: Vec<_> = self
+            .cells
+            .changes
             .chunks(COMMAND_COLUMNS_MAX)
             .map(|columns| Recount { columns: columns.to_vec(), ..command() })
             .collect();
@@ -83,6 +107,7 @@ impl Pass {
         if !properties.is_empty() {
             commands.push(Recount { properties, ..command() });
         }
+        commands.extend(self.names.changes().into_iter().map(|names| Recount { begun_hlc, ..names }));
         if let Some(last) = commands.last_mut() {
             last.is_last = true;
         }

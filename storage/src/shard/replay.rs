@@ -12,6 +12,7 @@
 //! Shards of one group may stop at different entries, so commands go to each shard directly, not through
 //! [`super::Group`]. Use a scratch engine: the shards have the ids of the original cluster until [`super::relabel`].
 
+mod aliases;
 mod players;
 
 use std::{
@@ -399,22 +400,25 @@ impl Replay {
             all.extend(players::find(&view, &entries.keys().copied().collect())?.into_iter().filter(is_erased));
         }
         all.retain(|player| is_personal(player));
+
+        // An alias may have been removed before one of its two ids was erased.
+        let mut by_token = BTreeMap::<Token, Vec<usize>>::new();
+        journal.iter().enumerate().for_each(|(index, (token, _))| by_token.entry(*token).or_default().push(index));
+        self.separate_aliases(|id, replayed_to| {
+            let mut entries = by_token.get(&Token::of(id)).into_iter().flatten();
+            all.contains(id) || entries.any(|index| journal[*index].1 > replayed_to && is_player(*index, id))
+        })?;
+
         let mut count = 0;
-        let mut left: Vec<String> = all.iter().rev().cloned().collect();
-        while let Some(player_id) = left.pop() {
+        for player_id in all {
             // A shard's log can have an erasure that it rerouted. The owner's log has it too.
             let Some((id, replayed)) = self.owner(Token::of(&player_id)) else { continue };
-            let range = replayed.shard.range();
+            let range = Some(replayed.shard.range().into());
             count += 1;
-            let outcome = self.run(
-                id,
-                Body::ForgetPlayer(ForgetPlayer { range: Some(range.into()), player_id, discards_late_events: false }),
-            )?;
-            let Some(outcome::Result::PlayerForgotten(forgotten)) = outcome.result else {
+            let outcome = self.run(id, Body::ForgetPlayer(ForgetPlayer { range, player_id, ..Default::default() }))?;
+            if !matches!(outcome.result, Some(outcome::Result::PlayerForgotten(_))) {
                 return Err(inconsistent(format!("{id} rejected an erasure")));
-            };
-            // The journal lacks an alias that an earlier restore had undone before the erasure.
-            left.extend(forgotten.merged_ids.into_iter().filter(|merged| all.insert(merged.clone())));
+            }
         }
         self.write_all().map(|()| count)
     }

@@ -342,7 +342,7 @@ impl ApplyBatch {
         }
 
         let first_seq = if write.events.is_empty() { 0 } else { self.state.last_seq + 1 };
-        self.learn_properties(&properties);
+        self.learn_properties(&properties)?;
         let values = without_patched(&write, self.stage_write(&write, evaluated, &mut PreviousWrite::default())?);
         self.finish_job_rows(std::slice::from_ref(&write))?;
         let mutated = Mutated { version: self.hlc.0, values, duplicate: false, first_seq };

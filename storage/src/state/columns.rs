@@ -15,7 +15,8 @@
 //! Since format 14, a float without a fraction has the kind [`WHOLE_FLOAT`], which does not widen a column of integers.
 //!
 //! A [recount](crate::shard::recount) **removes** a dead column by moving its row to the hash of its qualifier. It is
-//! then not listed, but a statement that names it still finds its family and its type.
+//! then not listed, but a statement that names it still finds its family and its type. A family keeps a limited number of
+//! these rows.
 //!
 //! Two sets of columns are **unattributed**, because the ids that wrote them are unknown: those from before shard
 //! format 12, which keep their former keys and have no HLC, and those of [`IdGroup::OVERFLOW`]. They belong to
@@ -188,10 +189,12 @@ pub(crate) fn resolved(kinds: Kinds) -> Kinds {
     if others == kinds || has_integers { others } else { others.with(Kinds::FLOAT) }
 }
 
-/// If `key` is that of a column in the meta column family, returns its start up to the qualifier.
+/// If `key` is that of a column in the meta column family, returns its start up to the qualifier. The unlisted
+/// properties count as one family.
 pub fn family_prefix(key: &[u8]) -> Option<&[u8]> {
     let mut rest = match key.get(8..)? {
         [key::QUALIFIER, rest @ ..] => rest,
+        [key::COLUMNS, key::UNLISTED_PROPERTY, hash @ ..] => return Some(&key[..key.len() - hash.len()]),
         [key::COLUMNS, key::COLUMN_ENTRY | key::REMOVED_COLUMN, rest @ ..] => rest.get(size_of::<u64>()..)?,
         _ => return None,
     };

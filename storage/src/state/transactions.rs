@@ -156,7 +156,7 @@ impl ApplyBatch {
         let has_events = part.writes.iter().any(|write| !write.events.is_empty());
         let first_seq = if has_events { self.state.last_seq + 1 } else { 0 };
         if has_events {
-            self.learn_properties(&part.properties);
+            self.learn_properties(&part.properties)?;
         }
         let mut alias_changes = part.alias_changes.into_iter();
         let mut producer = part.producer.as_ref();
@@ -227,7 +227,7 @@ impl ApplyBatch {
     /// Applies a prepared write at the commit timestamp of its transaction.
     fn apply_intent(&mut self, intent: Intent, record: &Committed) -> Result<()> {
         self.advance_to(Hlc(record.version));
-        self.learn_properties(&intent.properties);
+        self.learn_properties(&intent.properties)?;
         // The record can be large, and only one intent of a transaction has the key.
         if intent.idempotency.is_some() {
             self.remember_resolved(intent.idempotency, &committed(record.clone()))?;

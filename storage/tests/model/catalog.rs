@@ -192,8 +192,8 @@ fn values_that_violate_their_declaration_are_stored_and_counted() {
     assert_eq!(counts(&world), (9, 6));
 }
 
-/// A shard's catalog has a limit on property names. A full shard may contain values of any type for an unrecorded name,
-/// even one that another shard records as an integer, and these values must not read as null (P7, never silently
+/// A shard's catalog has a limit on property names. A full shard may contain values of another type for an unlisted name,
+/// even one that another shard lists as an integer, and these values must not read as null (P7, never silently
 /// wrong). The same limit applies to a game's columns.
 #[test]
 fn a_full_catalog_hides_no_value() {
@@ -238,4 +238,40 @@ fn a_full_catalog_hides_no_value() {
     let declared = Catalog::of(&[small.view(), full.view()]).expect("reads");
     assert_eq!(declared.get("p1999").map(|entry| entry.column_type), Some(ColumnType::Int));
     assert_eq!((declared.iter().count(), declared.get("p1998").is_none()), (2_000, true));
+}
+
+/// Before format 14, a full catalog recorded no further name. A recount adds those.
+#[test]
+fn a_catalog_that_was_full_in_an_earlier_format_is_completed() {
+    use galoo_storage::shard::recount::{Pass, Scope, Witnesses};
+
+    let dir = tempfile::tempdir().expect("directory");
+    let shard = |name: &str| {
+        let memory = MemoryEngine::default();
+        World::new(&dir.path().join(name), Arc::new(memory.clone()), Some(memory))
+    };
+    let (mut small, mut full) = (shard("small"), shard("full"));
+    let with = |properties: String| append(None, vec![Event { properties, ..event((0, 1, 0)) }]);
+    small.apply(with(r#"{"level":7,"price":1}"#.to_owned()));
+    for first in (0..2_000).step_by(250) {
+        let members: Vec<_> = (first..first + 250).map(|name| format!(r#""p{name:04}":{name}"#)).collect();
+        full.apply_in_format(13, with(format!("{{{}}}", members.join(","))));
+    }
+    full.apply_in_format(13, with(r#"{"price":0.5}"#.to_owned()));
+    assert_eq!(full.view().state().unlisted_properties, 0);
+    let types = |full: &World| {
+        let catalog = Catalog::of(&[small.view(), full.view()]).expect("reads");
+        ["level", "price"].map(|name| catalog.get(name).expect("is listed").column_type)
+    };
+    assert_eq!(types(&full), [ColumnType::Text; 2]);
+
+    full.apply(Body::Recount(Default::default()));
+    let view = full.view();
+    let scope = Scope { has_properties: true, has_format_14: true, ..Scope::default() };
+    let mut pass = Pass::new(&view, &scope, &Witnesses::default()).expect("reads");
+    while !pass.step(&view).expect("reads") {}
+    for command in pass.commands(view.state().recount_hlc) {
+        full.apply(Body::Recount(command));
+    }
+    assert_eq!(types(&full), [ColumnType::Int, ColumnType::Float]);
 }

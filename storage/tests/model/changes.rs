@@ -433,7 +433,7 @@ fn the_change_log_matches_its_golden_bytes() {
     world.apply(Body::ForgetPlayer(ForgetPlayer {
         range: Some(TokenRange::FULL.into()),
         player_id: player_name(2),
-        discards_late_events: false,
+        ..Default::default()
     }));
     assert_eq!(kinds(&world), [ChangeKind::Put, ChangeKind::Expiry, ChangeKind::Erasure]);
 

@@ -172,7 +172,7 @@ fn columns_match_their_golden_bytes() {
 fn begin_recount(world: &mut World) -> Vec<galoo_proto::command::Recount> {
     world.apply(Body::Recount(Default::default()));
     let view = world.view();
-    let scope = Scope { has_properties: true, has_cells: true, has_departures: true, ..Scope::default() };
+    let scope = Scope { has_properties: true, has_cells: true, has_format_14: true, ..Scope::default() };
     let mut pass = Pass::new(&view, &scope, &Witnesses::default()).expect("reads");
     while !pass.step(&view).expect("reads") {}
     pass.commands(view.state().recount_hlc)
@@ -190,7 +190,7 @@ fn forget(world: &mut World, player: &str) {
     world.apply(Body::ForgetPlayer(galoo_proto::command::ForgetPlayer {
         range,
         player_id: player.to_owned(),
-        discards_late_events: false,
+        ..Default::default()
     }));
 }
 
@@ -268,4 +268,24 @@ fn a_whole_float_widens_a_column_of_integers_only_in_earlier_formats() {
     }
     let found = columns_of(&world, &Ids::All);
     assert_eq!((found["s:old"], found["s:new"]), (Kinds::INT.with(Kinds::FLOAT), Kinds::INT));
+}
+
+#[test]
+fn a_score_in_a_string_is_stored_only_in_earlier_formats() {
+    use galoo_proto::value::{Leaderboard, Leaderboards};
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut world = new_world(dir.path());
+    let (name, family, qualifier) = ("top".to_owned(), "s".to_owned(), "score".to_owned());
+    let board = Leaderboard { id: 1, name, family, qualifier, ..Default::default() };
+    world.apply(Body::DeclareLeaderboards(Leaderboards {
+        revision: 1,
+        leaderboards: vec![board],
+        ..Default::default()
+    }));
+    for (format, player) in [(13, "old"), (14, "new")] {
+        put(&mut world, format, player, &["s:score"], &Value { kind: Some(Kind::String("9000".to_owned())) });
+    }
+    let cells = |player: &str| world.view().cells(player, &Selection::Row.into()).expect("reads").len();
+    assert_eq!([cells("old"), cells("new")], [1, 0]);
 }

@@ -122,7 +122,7 @@ proptest! {
                     let forgotten = model.events.extract_if(.., |event| event.player_id == player_id);
                     let from_ms = world.shard.state().events_from_ms;
                     model.unreachable.extend(forgotten.filter(|event| event.event_time_ms < from_ms));
-                    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id, discards_late_events: false }));
+                    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id, ..Default::default() }));
                 }
                 CorrectionStep::DropBefore(time_ms) => drop(world.apply(Body::DropEventsBefore(DropEventsBefore { time_ms }))),
                 CorrectionStep::Materialize => drop(step(world)),

@@ -83,7 +83,7 @@ fn a_replacement_is_rejected_after_another_deletion_or_an_erasure() {
     world.apply(Body::ForgetPlayer(ForgetPlayer {
         range: Some(TokenRange::FULL.into()),
         player_id: "p1".into(),
-        discards_late_events: false,
+        ..Default::default()
     }));
     assert_eq!(rejection(world.apply(Body::DeleteEvents(replace))), Some(Reason::PreconditionFailed));
     let found = world.view().has_events(&[1, 2, 3, 13].map(Seq)).expect("reads");
@@ -190,7 +190,7 @@ proptest! {
                 DeletionStep::Forget(player) => {
                     let player_id = format!("p{player}");
                     expected.retain(|event| event.player_id != player_id);
-                    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id, discards_late_events: false }));
+                    world.apply(Body::ForgetPlayer(ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id, ..Default::default() }));
                 }
                 DeletionStep::Build => {
                     world.seal();

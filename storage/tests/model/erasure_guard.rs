@@ -32,7 +32,7 @@ fn a_guarded_transaction_is_rejected_after_an_erasure() {
         world.apply(Body::ForgetPlayer(ForgetPlayer {
             range: Some(TokenRange::FULL.into()),
             player_id: "p0".into(),
-            discards_late_events: false,
+            ..Default::default()
         }));
         assert_eq!(rejection(&mut world, Some(seen)), Some(Reason::PreconditionFailed));
         assert_eq!(world.view().row_version("p0").expect("reads"), Hlc(0));

@@ -318,6 +318,7 @@ fn the_model_stores_every_kind_of_row() {
             range: Some(range.into()),
             player_id: "gone".into(),
             discards_late_events: true,
+            refuses_alias: false,
         };
         galoo_proto::command::command::Body::ForgetPlayer(forget)
     });

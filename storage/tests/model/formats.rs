@@ -60,11 +60,7 @@ fn populated(dir: &Path, engine: Arc<dyn Engine>) -> World {
         let named = Event { event_id: format!("id{}", batch % 2), ..event((0, 33, 1)) };
         world.apply(append(None, vec![event((batch % 4, 33, 1)), named]));
         if batch == 1 {
-            world.apply(Body::ForgetPlayer(ForgetPlayer {
-                range,
-                player_id: "p3".into(),
-                discards_late_events: false,
-            }));
+            world.apply(Body::ForgetPlayer(ForgetPlayer { range, player_id: "p3".into(), ..Default::default() }));
         }
         if batch < 4 {
             world.seal();

@@ -212,7 +212,7 @@ impl Game {
         let forget = |range: TokenRange| ForgetPlayer {
             range: Some(range.into()),
             player_id: player.into(),
-            discards_late_events: false,
+            ..Default::default()
         };
         match self.apply_at(Token::of(player), |range| Body::ForgetPlayer(forget(range))).result {
             Some(outcome::Result::PlayerForgotten(_)) => true,

@@ -118,7 +118,7 @@ fn the_history_starts_at_an_erasure_even_after_its_entry_is_gone() {
         world.apply(Body::ForgetPlayer(ForgetPlayer {
             range: Some(TokenRange::FULL.into()),
             player_id: player.into(),
-            discards_late_events: false,
+            ..Default::default()
         }))
     };
     let start = |world: &World| {

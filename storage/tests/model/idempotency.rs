@@ -87,7 +87,7 @@ fn keys_from_before_an_erasure_are_deleted_even_if_no_new_ones_arrive() {
     world.apply(Body::ForgetPlayer(ForgetPlayer {
         range: Some(TokenRange::FULL.into()),
         player_id: "p0".into(),
-        discards_late_events: false,
+        ..Default::default()
     }));
     let mut commands = 0;
     for _ in 0..60 {

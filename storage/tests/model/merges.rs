@@ -168,7 +168,7 @@ fn inspecting_a_segment_lists_hidden_events() {
     world.apply(Body::ForgetPlayer(ForgetPlayer {
         range: Some(TokenRange::FULL.into()),
         player_id: "p1".into(),
-        discards_late_events: false,
+        ..Default::default()
     }));
     assert_eq!(stored(&world).len(), 1);
     let id = galoo_proto::SegmentId(segments(&world)[0].id);
@@ -267,7 +267,7 @@ fn an_erasure_completes_after_65535_rewrites() {
     world.apply(Body::ForgetPlayer(ForgetPlayer {
         range: Some(TokenRange::FULL.into()),
         player_id: "p1".into(),
-        discards_late_events: false,
+        ..Default::default()
     }));
     assert!(expire(&mut world));
     assert_eq!(clean_up(&world), 1);

@@ -119,7 +119,7 @@ fn deletions_and_erasures_leave_no_overflow_cell() {
         world.apply(Body::ForgetPlayer(ForgetPlayer {
             range: Some(TokenRange::FULL.into()),
             player_id: "p0".to_owned(),
-            discards_late_events: false,
+            ..Default::default()
         }));
         assert_eq!(remaining(&world), 0);
     }

@@ -172,7 +172,7 @@ fn no_engine_file_contains_an_erased_players_id() {
     world.engine.flush().expect("flushes");
     world.apply(Body::ResolveTransaction(ResolveTransaction { range, id, committed: None }));
 
-    let forget = ForgetPlayer { range, player_id: player_id.clone(), discards_late_events: false };
+    let forget = ForgetPlayer { range, player_id: player_id.clone(), ..Default::default() };
     match world.apply(Body::ForgetPlayer(forget)).result {
         Some(outcome::Result::PlayerForgotten(forgotten)) => assert_eq!(forgotten.cells, 2, "one has expired"),
         other => panic!("{other:?}"),

@@ -212,7 +212,7 @@ fn a_part_routed_for_another_range_is_rejected() {
                 mutations,
                 ..Default::default()
             }),
-            Body::ForgetPlayer(ForgetPlayer { range, player_id, discards_late_events: false }),
+            Body::ForgetPlayer(ForgetPlayer { range, player_id, ..Default::default() }),
         ]
     };
     for range in [halves[0], halves[1], TokenRange { start: 1, end: 0 }] {
@@ -417,7 +417,7 @@ fn event_ids_are_deduplicated_within_the_window() {
     world.apply(Body::ForgetPlayer(ForgetPlayer {
         range: Some(TokenRange::FULL.into()),
         player_id: "p0".into(),
-        discards_late_events: false,
+        ..Default::default()
     }));
     assert_eq!(send(&mut world, start + 2 * day + 5_000, None, &[(0, "e"), (0, "f")]), (1, 1));
     let state = world.shard.state();

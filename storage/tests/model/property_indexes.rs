@@ -229,7 +229,7 @@ fn run_index_step(world: &mut World, step: &IndexStep) {
             let forget = ForgetPlayer {
                 range: Some(TokenRange::FULL.into()),
                 player_id: format!("p{player}"),
-                discards_late_events: false,
+                ..Default::default()
             };
             world.apply(Body::ForgetPlayer(forget));
         }

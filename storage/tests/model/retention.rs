@@ -395,7 +395,7 @@ fn the_next_command_does_not_see_erased_state() {
         let player_id = "p1".to_owned();
         Body::Mutate(MutatePlayer { range, player_id, mutations: vec![mutation], ..Default::default() })
     };
-    let forget = Body::ForgetPlayer(ForgetPlayer { range, player_id: "p1".into(), discards_late_events: false });
+    let forget = Body::ForgetPlayer(ForgetPlayer { range, player_id: "p1".into(), ..Default::default() });
     let commands =
         [add(), add(), forget, add()].map(|body| Command { version: 1, hlc: 0, body: Some(body) }.encode_to_vec());
     let commands: Vec<_> = commands.iter().map(Vec::as_slice).collect();

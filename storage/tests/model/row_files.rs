@@ -253,7 +253,7 @@ fn a_flow_of_erasures_reaches_every_file() {
         world.apply(Body::ForgetPlayer(ForgetPlayer {
             range: Some(TokenRange::FULL.into()),
             player_id: format!("p{player}"),
-            discards_late_events: false,
+            ..Default::default()
         }));
         assert!(maintain(&world, false));
     }
@@ -294,7 +294,7 @@ fn an_erasure_waits_for_every_row_file_including_one_in_progress() {
     world.apply(Body::ForgetPlayer(ForgetPlayer {
         range: Some(TokenRange::FULL.into()),
         player_id: "hero".into(),
-        discards_late_events: false,
+        ..Default::default()
     }));
     world.seal();
     world.build();

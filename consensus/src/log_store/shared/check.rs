@@ -19,7 +19,7 @@
 //! `log_batch.rs` and `file_pipe_log/format.rs` in raft-engine 0.4.
 //!
 //! While the log is open, [`scrub`] periodically rereads all files but the last. These files never change, but they can
-//! disappear: the engine deletes them or recycles them under a new name.
+//! disappear.
 
 use std::{
     collections::BTreeMap,
@@ -386,7 +386,7 @@ mod tests {
         assert!(found > rounds * 2 / 3 && truncated > 0, "{found} found, {harmless} harmless, {truncated} truncated");
     }
 
-    /// A scrub of an open log finds corruption in closed files. A file that is recycled during the read is not
+    /// A scrub of an open log finds corruption in closed files. A file that is deleted during the read is not
     /// reported.
     #[test]
     fn closed_files_are_scrubbed_while_the_log_is_written() {
@@ -438,7 +438,7 @@ mod tests {
         assert_eq!(read().expect("is intact"), bytes);
         assert_eq!(log.corrupt_file(), None);
 
-        // The first file is purged and recycled under a new name when half of it has been read.
+        // The first file is purged when half of it has been read.
         let first = closed.values().next().expect("a file");
         let mut chunks = 0;
         let scrubbed = log.scrub(&mut |_| {
@@ -448,8 +448,6 @@ mod tests {
                 let truncation = GroupWrite { record, truncate_to: Some(end), ..Default::default() };
                 log.write(&[(GroupId(1), truncation)]).expect("truncates");
                 log.purge().expect("purges");
-                assert!(first.exists(), "the file is retained for recycling");
-                fill(100);
                 assert!(!first.exists());
             }
             ControlFlow::Continue(())

@@ -116,6 +116,33 @@ fn entries_are_readable_while_a_purge_rewrites_them() {
     });
 }
 
+#[test]
+fn a_rewrite_leaves_no_truncated_entry_in_any_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
+    let is_stored = |index: u64| {
+        let data = entry(index).data;
+        let mut files = std::fs::read_dir(dir.path()).expect("lists").map(|file| file.expect("a file").path());
+        files.any(|path| std::fs::read(path).expect("reads").windows(32).any(|bytes| *bytes == data[..32]))
+    };
+    let entries = (1..=4).map(entry).collect();
+    let write = GroupWrite { record: Some(GroupRecord::default()), entries, ..Default::default() };
+    log.write(&[(GroupId(1), write)]).expect("writes");
+
+    // The second truncation removes an entry that the first rewrite has copied.
+    for truncated_index in [1, 2] {
+        let record = Some(GroupRecord { truncated_index, ..Default::default() });
+        let write = GroupWrite { record, truncate_to: Some(truncated_index), ..Default::default() };
+        log.write(&[(GroupId(1), write)]).expect("truncates");
+        assert!(is_stored(truncated_index));
+        log.rewrite().expect("rewrites");
+        assert!(!is_stored(truncated_index) && is_stored(truncated_index + 1));
+    }
+    drop(log);
+    let log = SharedLog::open(dir.path(), LOG_BYTES).expect("opens");
+    assert_eq!(stored_state(&log, 1), GroupState { last: 4, truncated: 2, commit: 0 });
+}
+
 /// The child process that is killed. It writes group 1 rarely and the others constantly, and truncates each at random.
 #[test]
 fn writer() {
@@ -126,7 +153,11 @@ fn writer() {
     std::thread::scope(|scope| {
         let (purge, wanted) = mpsc::sync_channel(1);
         let log = &log;
-        scope.spawn(move || wanted.iter().for_each(|()| drop(log.purge().expect("purges"))));
+        scope.spawn(move || {
+            for (count, ()) in wanted.iter().enumerate() {
+                if count % 4 == 3 { log.rewrite() } else { log.purge().map(drop) }.expect("purges");
+            }
+        });
         let mut stdout = std::io::stdout();
         for round in 1.. {
             if round % PURGE_WRITES == 0 {

@@ -353,7 +353,7 @@ fn a_lock_blocks_mutations_and_erasure_and_its_intent_outlives_expiry_and_garbag
     game.apply(HIGH, mutate.clone());
     let mut coordinator = game.payment(3, None, 0);
     let commit = game.advance(&mut coordinator, 1);
-    for body in [mutate, Body::ForgetPlayer(ForgetPlayer { range, player_id, discards_late_events: false })] {
+    for body in [mutate, Body::ForgetPlayer(ForgetPlayer { range, player_id, ..Default::default() })] {
         assert!(matches!(game.apply(HIGH, body).result, Some(outcome::Result::Locked(_))));
     }
     let responses = game.send(commit);

@@ -7,6 +7,7 @@ use galoo_proto::{
     GameId, Token,
     access::RevokePlayerTokensRequest,
     admin::ErasedPlace,
+    holder::Holder,
     meta::{ChangePlayerTokens, SigningSecret, change_player_tokens::Change, meta_command::Body, meta_outcome},
     validate::{self, Invalid},
 };
@@ -67,16 +68,10 @@ impl Catalog {
         meta.player_tokens(id)?.verifying_secrets(self.clock.cluster_time_ms()).next()?;
 
         let revoked = self.revoke_tokens(game, id, Change::RevokePlayer(Token::of(player).0));
-        let (done, incomplete) = match timeout(ERASURE_WAIT_MAX, revoked).await {
-            Ok(Ok(())) => ("revoked on every node within five seconds", false),
-            _ => ("not confirmed: a game client could store new data; repeat the erasure", true),
-        };
-        Some(ErasedPlace {
-            place: "player tokens".to_owned(),
-            done: done.to_owned(),
-            clean: "a hash of the id remains for a day, and then until the game's tokens next change".to_owned(),
-            incomplete,
-            ..ErasedPlace::default()
+        let reason = "not confirmed: a game client could store new data; repeat the erasure";
+        Some(match timeout(ERASURE_WAIT_MAX, revoked).await {
+            Ok(Ok(())) => Holder::PlayerTokens.standard_entry(),
+            _ => Holder::PlayerTokens.incomplete_entry("", reason),
         })
     }
 

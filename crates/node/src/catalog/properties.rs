@@ -81,7 +81,7 @@ fn count(views: &[View], indexes: &[PropertyIndexStatus]) -> galoo_storage::Resu
         view.count_properties(&mut counts)?;
         events += view.sources()?.iter().map(Source::rows).sum::<u64>();
     }
-    let catalog = PropertyCatalog::of(views)?;
+    let catalog = Arc::new(PropertyCatalog::of(views)?).with_unlisted(views, counts.keys().map(String::as_str))?;
     // The kinds do not tell which values of a declared numeric property are converted, so those columns are read.
     let mut converted: BTreeMap<&str, u64> = BTreeMap::new();
     for (name, entry) in catalog.iter().filter(|(_, entry)| entry.declared != ValueKind::Any && entry.converts_values())
@@ -92,7 +92,7 @@ fn count(views: &[View], indexes: &[PropertyIndexStatus]) -> galoo_storage::Resu
             *converted.entry(name).or_default() += view.count_values(name, EventFilter::default(), is_converted)?;
         }
     }
-    // A property beyond the column limit has only counts. One that is declared or indexed but unused has no counts.
+    // A property that is declared or indexed but unused has no counts.
     let mut names: BTreeSet<&str> = counts.keys().map(String::as_str).collect();
     names.extend(catalog.iter().map(|(name, _)| name));
     names.extend(indexes.iter().map(|index| index.property.as_str()));

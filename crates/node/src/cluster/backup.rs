@@ -23,6 +23,7 @@ use galoo_proto::{
     admin::ErasedPlace,
     backup::{BackupChange, BackupOutcome, CoordinatorReport, Erasure, backup_change::Change},
     backup_peer::{BackupPeerResponse, Close, ReadLog, ReadSnapshot, Replica, Survey},
+    holder::Holder,
     meta::{meta_command::Body, meta_outcome},
     peer::{ReadIndexesRequest, ResumeWritesRequest},
 };
@@ -102,19 +103,11 @@ impl Backups {
         let root_game = self.local.meta().game(game).filter(|_| has_root).map_or(0, |record| record.root_game());
         let erasure = Erasure { game: game.to_owned(), token: Token::of(player).0, player_hash, hlc, root_game };
         // The local meta state may not know a new repository yet, so the meta group decides whether there is one.
-        let (done, incomplete) = match timeout(ERASURE_WAIT_MAX, self.change_backups(Change::Erasure(erasure))).await {
-            Ok(Ok(outcome)) if outcome.repositories == 0 => return None,
-            Ok(Ok(_)) => ("kept in existing backups; every restore erases the player again", false),
-            _ => ("not confirmed: a restore could bring the player back; repeat the erasure", true),
-        };
-        let clean = "when those backups expire or are deleted".to_owned();
-        Some(ErasedPlace {
-            place: "backups".to_owned(),
-            done: done.to_owned(),
-            clean,
-            incomplete,
-            ..ErasedPlace::default()
-        })
+        let reason = "not confirmed: a restore could bring the player back; repeat the erasure";
+        match timeout(ERASURE_WAIT_MAX, self.change_backups(Change::Erasure(erasure))).await {
+            Ok(Ok(outcome)) => (outcome.repositories > 0).then(|| Holder::Backups.standard_entry()),
+            _ => Some(Holder::Backups.incomplete_entry("", reason)),
+        }
     }
 
     /// Returns the coordinator's latest report.

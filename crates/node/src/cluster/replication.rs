@@ -196,6 +196,10 @@ enum Input {
         persisted: u64,
         entries_min: u64,
     },
+    ReleaseEntries {
+        group: GroupId,
+        index: u64,
+    },
     /// An apply thread created a snapshot for followers. `offer` is `None` if that failed.
     SnapshotCreated {
         group: GroupId,
@@ -554,6 +558,11 @@ impl Driver {
     /// removed.
     pub fn truncate_log(&self, group: GroupId, keyspace: u64, persisted: u64, entries_min: u64) {
         self.send(Input::TruncateLog { group, keyspace, persisted, entries_min });
+    }
+
+    /// Lets later truncations of a group's log remove the entries up to `index` even if a voter lacks them.
+    pub fn release_entries(&self, group: GroupId, index: u64) {
+        self.send(Input::ReleaseEntries { group, index });
     }
 
     /// Runs `job` on the apply thread that owns a state machine, after the entries queued for it have been written.

@@ -239,7 +239,12 @@ impl Staging {
         let owner = meta.shards().find(|shard| shard.game == game.0 && range(shard).contains(Token::of(player)));
         let (shard, range) = owner.map(|shard| (ShardId(shard.id), range(shard))).ok_or_else(discarded)?;
         let discards_late_events = self.local.cluster_version() >= galoo_proto::ClusterVersion::V5;
-        let forget = ForgetPlayer { range: Some(range.into()), player_id: player.to_owned(), discards_late_events };
+        let forget = ForgetPlayer {
+            range: Some(range.into()),
+            player_id: player.to_owned(),
+            discards_late_events,
+            refuses_alias: false,
+        };
         let outcome = self.dispatcher.propose(shard, command::Body::ForgetPlayer(forget)).await?;
         match outcome.result {
             Some(outcome::Result::PlayerForgotten(_)) => Ok(()),

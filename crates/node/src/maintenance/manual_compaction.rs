@@ -77,6 +77,7 @@ impl Maintenance {
         let lagging = join_all(self.reads.list_local_shards(game).await?.into_iter().map(catch_up)).await;
         let lagging: BTreeSet<_> = lagging.into_iter().flatten().collect();
 
+        self.log_renewals.request();
         for view in self.reads.open_replica_views(game).await? {
             self.manual_compactions.begin(view.shard(), Seq(view.state().last_seq));
             if lagging.contains(&view.shard()) {

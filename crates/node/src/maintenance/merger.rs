@@ -19,7 +19,7 @@ use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
         commit_deletions, commit_drop, commit_merge, completed_deletions, materialized_seq, merge_segments,
-        retain_filter, rewrite_rows,
+        retain_filter, rewrite_names, rewrite_rows,
     },
     engine::Family,
     key,
@@ -108,7 +108,7 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         let mut visited = node.local.in_parallel(visits);
         while let Some((shard, keyspace, checks_erasures, shard_state, done)) = visited.next().await {
             let is_idle = shard_state.is_idle;
-            erasure_waits |= shard_state.cold_copies.is_some();
+            erasure_waits |= shard_state.clean.is_some();
             states.insert(shard, shard_state);
             match done {
                 Ok(Some(segments)) => {
@@ -161,7 +161,7 @@ struct ShardMergeState {
     cold_copies: Option<HashSet<Arc<str>>>,
     /// Erasure entries were deleted, and the compaction that removes them from the engine's files has not succeeded.
     has_deleted_entries: bool,
-    /// The HLC of the latest removal of cell names. Until they have left the engine's files, also a snapshot mark from
+    /// The HLC of the latest removal of column names. Until they have left the engine's files, also a snapshot mark from
     /// after it.
     removed_columns: (u64, Option<u64>),
     /// The shard needs no work until it changes.
@@ -209,7 +209,7 @@ impl MergeContext<'_> {
         let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
         let sources: Vec<_> = view.sources()?.iter().filter(is_closed).cloned().collect();
         let covered = materialized_seq(&view)?;
-        let due = self.node.maintenance.purges.due(&view)?;
+        let due = self.node.maintenance.purges.due(&view, self.node.local.engine().as_ref())?;
         let now_ms = view.hlc().millis().cast_signed();
         let segment = match choose_expired(&sources, from_ms, covered, now_ms) {
             Some(ExpiryAction::Drop(range)) => return self.drop_sources(view, sources[range].to_vec()).await,
@@ -347,19 +347,19 @@ impl MergeContext<'_> {
     async fn compact_deleted_entries(&self, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
         if shard_state.has_deleted_entries {
             let engine = self.node.local.engine().clone();
-            let entries = key::erasures(self.keyspace);
-            blocking(move || engine.compact(Family::Meta, Some(&entries.start..&entries.end))).await??;
+            let keyspace = self.keyspace;
+            blocking(move || rewrite_names(engine.as_ref(), keyspace)).await??;
             shard_state.has_deleted_entries = false;
         }
         Ok(())
     }
 
-    /// Compacts removed cell names out of the engine's files, once no snapshot can see them.
+    /// Compacts removed names of columns out of the engine's files, once no snapshot can see them.
     async fn compact_removed_columns(&self, removed_hlc: u64, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
         let engine = self.node.local.engine().clone();
         if shard_state.removed_columns.1.is_some_and(|mark| !engine.has_snapshot_before(mark)) {
-            let rows = key::keyspace_range(self.keyspace);
-            blocking(move || engine.compact(Family::Meta, Some(&rows.start..&rows.end))).await??;
+            let keyspace = self.keyspace;
+            blocking(move || rewrite_names(engine.as_ref(), keyspace)).await??;
             shard_state.removed_columns.1 = None;
         }
         if matches!(shard_state.removed_columns, (known_hlc, None) if known_hlc < removed_hlc) {

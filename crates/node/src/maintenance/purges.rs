@@ -14,14 +14,16 @@ use galoo_proto::{
     limits::{ERASURE_TIMES_MAX, ERASURES_MAX},
 };
 use galoo_storage::{
+    engine::{Engine, Family},
     erasure::Erasures,
+    key,
     view::{Source, View},
 };
 
 /// The minimum time between the starts of two purges of a shard.
 const INTERVAL: Duration = Duration::from_secs(15 * 60);
-/// A shard with smaller segments does not wait, because its purge costs little.
-const SEGMENT_BYTES_MIN: u64 = 4 << 20;
+/// A shard with less data does not wait, because its purge costs little.
+const SHARD_BYTES_MIN: u64 = 4 << 20;
 
 /// Returns whether a shard's pending erasures approach one of the limits at which a node rejects further ones.
 pub(super) fn is_crowded(erasures: &Erasures) -> bool {
@@ -44,13 +46,17 @@ impl Purges {
     }
 
     /// Returns the time up to which erasures and deletions justify a rewrite. Starts a purge if one is due.
-    pub(crate) fn due(&self, view: &View) -> galoo_storage::Result<Hlc> {
+    pub(crate) fn due(&self, view: &View, engine: &dyn Engine) -> galoo_storage::Result<Hlc> {
         let erasures = view.erasures()?;
         if erasures.hides_nothing() {
             return Ok(view.last_hidden());
         }
         let file_bytes = |source: &Source| if let Source::Segment(segment) = source { segment.file_bytes } else { 0 };
-        let is_small = view.sources()?.iter().map(file_bytes).sum::<u64>() < SEGMENT_BYTES_MIN;
+        // A purge also rewrites the files with the player's cells, and all tables and indexes.
+        let rows = key::keyspace_range(view.keyspace());
+        let row_bytes =
+            [Family::Cells, Family::History, Family::Producers].map(|family| engine.file_bytes(family, &rows));
+        let is_small = view.sources()?.iter().map(file_bytes).chain(row_bytes).sum::<u64>() < SHARD_BYTES_MIN;
         Ok(self.advance(view.shard(), view.last_hidden(), is_small || is_crowded(&erasures), Instant::now()))
     }
 

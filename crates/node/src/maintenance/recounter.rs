@@ -1,11 +1,11 @@
-//! The recounter: [narrows](galoo_storage::shard::recount) the types of repaired columns, and removes dead cell names.
+//! The recounter: [narrows](galoo_storage::shard::recount) the types of repaired columns, and removes dead names.
 //!
 //! Most passes find nothing to change. So the first one proposes nothing, and only a second one counts.
 
 use std::time::{Duration, Instant};
 
 use galoo_proto::{
-    GameId, ShardId,
+    ClusterVersion, GameId, ShardId,
     command::{Recount, command::Body},
     value::ValueKind,
 };
@@ -38,18 +38,22 @@ struct Causes {
     properties: (u64, i64),
     /// The last write of state, and the garbage collection time, which also advances while cells only expire.
     cells: (u64, u64),
-    /// The last erasure or split.
-    departure_hlc: u64,
+    erased_hlc: u64,
+    /// The last split, which copies all names, including those of the players who went to the other shard.
+    split_hlc: u64,
+    has_format_14: bool,
 }
 
 impl Causes {
-    fn of(view: &View) -> Self {
+    fn of(view: &View, version: ClusterVersion) -> Self {
         let state = view.state();
         Self {
             hidden_hlc: view.last_hidden().0,
             properties: (state.properties_revision, state.events_from_ms / 3_600_000),
             cells: (state.state_hlc, state.gc_hlc.min(state.state_hlc.max(state.expires_hlc))),
-            departure_hlc: state.erased_hlc.max(state.split.map_or(0, |split| split.hlc)),
+            erased_hlc: state.erased_hlc,
+            split_hlc: state.split.map_or(0, |split| split.hlc),
+            has_format_14: version >= ClusterVersion::V5,
         }
     }
 }
@@ -79,12 +83,14 @@ pub(crate) struct Progress {
 impl Components {
     /// Returns the work that the changes since `examined` call for.
     async fn plan(&self, view: &View, examined: Causes) -> Result<Work, NodeError> {
-        let causes = Causes::of(view);
+        let causes = Causes::of(view, self.local.cluster_version());
+        let needs_all = (causes.erased_hlc, causes.split_hlc, causes.has_format_14)
+            != (examined.erased_hlc, examined.split_hlc, examined.has_format_14);
         let has_hidden = causes.hidden_hlc != examined.hidden_hlc;
         let mut scope = Scope {
-            has_properties: has_hidden || causes.properties != examined.properties,
-            has_cells: causes.cells != examined.cells,
-            has_departures: causes.departure_hlc != examined.departure_hlc,
+            has_properties: needs_all || has_hidden || causes.properties != examined.properties,
+            has_cells: needs_all || causes.cells != examined.cells,
+            has_format_14: causes.has_format_14,
             ..Scope::default()
         };
 
@@ -117,7 +123,7 @@ impl ShardWorker for Components {
     type State = Progress;
 
     async fn visit(&self, view: View, progress: &mut Progress) -> Result<NextVisit, NodeError> {
-        if progress.work.is_none() && Causes::of(&view) == progress.examined {
+        if progress.work.is_none() && Causes::of(&view, self.local.cluster_version()) == progress.examined {
             return Ok(NextVisit::AfterChange);
         }
         if let Some(pause) = progress.resumes.and_then(|resumes| resumes.checked_duration_since(Instant::now())) {
@@ -131,6 +137,7 @@ impl ShardWorker for Components {
             None => self.plan(&view, progress.examined).await?,
         };
         let witnesses = progress.witnesses.clone();
+        let recounted_hlc = view.state().recounted_hlc;
         let step = move || -> galoo_storage::Result<_> {
             let started = Instant::now();
             let mut pass = work.pass.take().map_or_else(|| Pass::new(&view, &work.scope, &witnesses), Ok)?;
@@ -162,6 +169,11 @@ impl ShardWorker for Components {
             work.scope = Scope { has_properties: false, first_column: next.to_vec(), ..work.scope };
             progress.work = Some(Work { begun_hlc: 0, ..work });
             return Ok(NextVisit::Now);
+        }
+
+        // Every replica lists an erasure as pending until it has applied this command.
+        if work.causes.has_format_14 && recounted_hlc < work.causes.erased_hlc {
+            self.propose(shard, vec![Recount { recounted_hlc: work.causes.erased_hlc, ..Recount::default() }]).await?;
         }
 
         progress.examined = work.causes;

@@ -142,7 +142,7 @@ async fn visit(
     let files = node.local.files().rows().files(view.keyspace()).len();
 
     let bytes_max = row_files::bytes_max(&node.local);
-    let due = node.maintenance.purges.due(&view)?;
+    let due = node.maintenance.purges.due(&view, node.local.engine().as_ref())?;
     let may_rest = (is_idle || files < 2) && due >= view.last_hidden();
     let (task, view) = blocking(move || (choose(&view, bytes_max, is_idle, due), view)).await?;
     let Some(task) = task? else { return Ok(if may_rest { Visit::Idle } else { Visit::Waiting }) };

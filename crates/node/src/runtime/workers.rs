@@ -22,8 +22,8 @@ use crate::{
     },
     lifecycle::rejoin,
     maintenance::{
-        cold_sweeper, compactor, derived, divergence, indexer, merger, offloader, recounter, repair, row_builder,
-        row_merger, scrubber, sparse_rows,
+        cold_sweeper, compactor, derived, divergence, indexer, log_eraser, merger, offloader, recounter, repair,
+        row_builder, row_merger, scrubber, sparse_rows,
     },
     runtime::resources::memory::{self, QueryMemory},
     writes::transaction_sweeper,
@@ -93,6 +93,7 @@ impl Workers {
             start_with_reservation!(row_merger),
             start_with_reservation!(scrubber),
             start!(current, balancer),
+            start!(current, log_eraser),
             start!(current, rejoin),
             start!(current, repair),
             start!(current, row_builder),

@@ -6,6 +6,7 @@
 use galoo_proto::{
     NO_DATA_LOCATION,
     admin::{ErasedPlace, ForgetPlayerRequest, ForgetPlayerResponse},
+    holder::Holder,
     record::Identity,
     validate,
 };
@@ -32,7 +33,7 @@ impl Service {
         if context.is_forwarded {
             return self.forget_id(context, request).await;
         }
-        let ForgetPlayerRequest { game, player_id } = &request;
+        let ForgetPlayerRequest { game, player_id, .. } = &request;
         validate::player_id(player_id).map_err(NodeError::from)?;
 
         // An alias that its player no longer lists is left over from an erasure, which this one completes.
@@ -48,7 +49,8 @@ impl Service {
         let mut ids = vec![player_id.clone()];
         let mut others = Vec::new();
         self.forget_merged(game, next, &mut ids, &mut others).await?;
-        let mut receipt = self.forget_id(context, request.clone()).await?;
+        let own = ForgetPlayerRequest { refuses_alias: alias_of.is_empty(), ..request.clone() };
+        let mut receipt = self.forget_id(context, own).await?;
 
         // The shards report the aliases that were created meanwhile, even of an id that was just erased.
         let mut reported = std::mem::take(&mut receipt.merged_ids);
@@ -58,7 +60,9 @@ impl Service {
             reported.dedup();
             let mut late = Vec::new();
             for id in reported.drain(..) {
-                if !ids.contains(&id) || self.identity(game, &id).await? != Identity::default() {
+                // An alias reports its player, who must stay unless that is the requested id.
+                let row = self.identity(game, &id).await?;
+                if ids.contains(&row.alias_of) || (ids.contains(&id) && row != Identity::default()) {
                     late.push(id);
                 }
             }
@@ -77,9 +81,8 @@ impl Service {
             }
         }
         if !receipt.merged_ids.is_empty() {
-            let done = "erased in the same way, because an alias made them the same player".to_owned();
             let count = Some(receipt.merged_ids.len() as u64);
-            receipt.places.push(ErasedPlace { place: "merged ids".to_owned(), count, done, ..ErasedPlace::default() });
+            receipt.places.push(ErasedPlace { count, ..Holder::MergedIds.standard_entry() });
         }
         for other in others.into_iter().flat_map(|(_, other)| other.places) {
             match receipt.places.iter_mut().find(|listed| listed.place == other.place) {
@@ -95,7 +98,8 @@ impl Service {
         }
 
         // The erasure is journaled anyway, because backups may have the id.
-        let is_empty = |entry: &ErasedPlace| entry.count.map_or(entry.place != "events", |count| count == 0);
+        let is_empty =
+            |entry: &ErasedPlace| entry.count.map_or(entry.place != Holder::Events.name(), |count| count == 0);
         if receipt.places.iter().all(is_empty) {
             let done = "no state or event was found under this id; ids are case-sensitive".to_owned();
             receipt
@@ -133,7 +137,8 @@ impl Service {
         ids.extend(next.iter().cloned());
         for player_id in next {
             if still_belongs(&self.identity(game, &player_id).await?, ids) {
-                let request = ForgetPlayerRequest { game: game.to_owned(), player_id: player_id.clone() };
+                let request =
+                    ForgetPlayerRequest { game: game.to_owned(), player_id: player_id.clone(), refuses_alias: false };
                 erased.push((player_id, self.forget_id(RequestContext::default(), request).await?));
             }
         }

@@ -189,7 +189,7 @@ impl Service {
         if let Some(peer) = Scope::Player(&request.game, &request.player_id).target(self.node()?, context).await? {
             return Ok(admin_client(&peer)?.forget_player(peer.request(request)).await?.into_inner());
         }
-        Ok(self.node()?.writes().forget_player(&request.game, &request.player_id).await?)
+        Ok(self.node()?.writes().forget_id(&request.game, &request.player_id, request.refuses_alias).await?)
     }
 
     /// Returns the token that halves a shard's data. Runs on a replica of the shard.

@@ -14,6 +14,7 @@ use galoo_proto::{
     admin::ErasedPlace,
     command::{ForgetPlayer, WithheldEvent, command::Body, outcome},
     data::AppendRequest,
+    holder::Holder,
     limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     meta::ViolationAction,
     topic::{QUARANTINE_ROW_PREFIX, SYSTEM_GAME},
@@ -272,25 +273,14 @@ impl Writes {
     pub async fn erase_quarantined(self: &Arc<Self>, game: &str, player: &str) -> Vec<ErasedPlace> {
         let routed = self.local.router().game(game).cloned();
         let Some(policy) = routed.and_then(|routed| self.policy_of(&routed.record)) else { return Vec::new() };
-        let entry = |location: &str, done: String, clean: &str| ErasedPlace {
-            place: location.to_owned(),
-            done,
-            clean: clean.to_owned(),
-            ..ErasedPlace::default()
-        };
         let mut entries = vec![match self.forget_row(row(&policy, player)).await {
-            Ok(count) => {
-                let clean = "on each node, when compaction next rewrites the files of the system game";
-                ErasedPlace { count: Some(count), ..entry("quarantine", "hidden".to_owned(), clean) }
-            }
+            Ok(count) => ErasedPlace { count: Some(count), ..Holder::Quarantine.standard_entry() },
             Err(error) => {
-                let done = format!("not confirmed: {error}; repeat the erasure");
-                ErasedPlace { incomplete: true, ..entry("quarantine", done, "") }
+                Holder::Quarantine.incomplete_entry("", format!("not confirmed: {error}; repeat the erasure"))
             }
         }];
         if policy.blocks(&Event { player_id: player.to_owned(), ..Event::default() }) {
-            let done = "kept: a rule blocks the player by id".to_owned();
-            entries.push(entry("ingest rules", done, "after that rule is replaced or dropped"));
+            entries.push(Holder::IngestRules.standard_entry());
         }
         entries
     }
@@ -303,8 +293,7 @@ impl Writes {
         let counted = row.clone();
         let count = blocking(move || view.count_events(&counted)).await??;
 
-        let forget =
-            Body::ForgetPlayer(ForgetPlayer { range: None, player_id: row.clone(), discards_late_events: false });
+        let forget = Body::ForgetPlayer(ForgetPlayer { range: None, player_id: row.clone(), ..Default::default() });
         let (shard, outcome) = self.propose_for(SYSTEM_GAME, token, forget).await?;
         let Some(outcome::Result::PlayerForgotten(forgotten)) = &outcome.result else {
             return Err(unexpected(shard, &outcome));

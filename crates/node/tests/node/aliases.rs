@@ -74,7 +74,7 @@ fn the_log_of_moves_loses_the_entries_of_an_erased_alias() {
     };
     assert!(has_entry("device"));
 
-    let request = ForgetPlayerRequest { game: GAME.into(), player_id: "ann".into() };
+    let request = ForgetPlayerRequest { game: GAME.into(), player_id: "ann".into(), ..Default::default() };
     node.run(node.service.forget_player(RequestContext::default(), request)).unwrap();
     wait_until("the entry is deleted", || (!has_entry("device")).then_some(()));
     assert!(has_entry("phone"));

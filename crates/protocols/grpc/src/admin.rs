@@ -201,7 +201,7 @@ impl AdminService {
         &self,
         request: Request<ListErasuresRequest>,
     ) -> Result<Response<ListErasuresResponse>, Status> {
-        Ok(Response::new(self.0.node()?.writes().list_erasures(&request.into_inner().game).await?))
+        Ok(Response::new(self.0.node()?.maintenance().list_erasures(request.into_inner()).await?))
     }
 
     pub(super) async fn list_rollups(

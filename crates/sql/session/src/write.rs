@@ -219,8 +219,8 @@ impl<'a> Writer<'a> {
         let (log, before) = self.state(|state| (state.take_log(), effects(state)));
         let tag = self.execute(write, values).await.map_err(|error| self.interrupted(error))?;
         // The setting may have changed by the commit, and a repetition would then declare another player column.
-        let reads_setting = matches!(write.action, Action::Create(_))
-            && self.settings().get(large::PLAYER_COLUMN).is_some_and(|column| !column.is_empty());
+        let reads_setting =
+            matches!(write.action, Action::Create(_)) && self.settings().get(large::PLAYER_COLUMN).is_some();
         let is_repeatable = !reads_setting && !matches!(self.scope(), SnapshotScope::Transaction(_));
         self.state(|state| {
             if is_repeatable && effects(state) == before && !state.has_events() {

@@ -34,7 +34,7 @@ const SERVICES: &[Entry] = &[
 ];
 
 const METHODS: &[Entry] = &[
-    ("Append Calls", Steps(&[Kind::Append])),
+    ("Append Calls", Steps(&[Kind::Append, Kind::Junk])),
     ("RegisterProducer", Steps(&[Kind::Import])),
     ("UndoImport", Steps(&[Kind::Undo])),
     ("Alias", Steps(&[Kind::Alias])),
@@ -86,7 +86,8 @@ const STATEMENTS: &[(&str, &str, &[Entry])] = &[
             ("CreateJob ControlJob", Steps(&[Kind::Job])),
             ("Index DropIndex", Steps(&[Kind::Redefine])),
             ("Copy", NoStep("commits its events like `INSERT`")),
-            ("Create Drop Relations Truncate DiscardTemp", LOOKUP_TABLES),
+            ("Create Drop", Steps(&[Kind::Copy])),
+            ("Relations Truncate DiscardTemp", LOOKUP_TABLES),
         ],
     ),
     (

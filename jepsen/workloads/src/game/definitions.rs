@@ -92,7 +92,13 @@ pub(super) async fn set_up(session: &mut Session, game: &str) -> Result<(), Fail
             redefine(session, game, &object, 0).await?;
         }
     }
-    Ok(())
+    copy_ids(session).await
+}
+
+/// Replaces the table `copied`, as a dbt model would. An erasure must reach it without any option.
+pub(super) async fn copy_ids(session: &mut Session) -> Result<(), Failure> {
+    let statements = "DROP TABLE IF EXISTS copied; CREATE TABLE copied AS SELECT DISTINCT player_id FROM events";
+    session.query(statements).await.map(drop)
 }
 
 /// Makes the cluster build an object from the existing data, for the step `number`. It is safe to repeat.

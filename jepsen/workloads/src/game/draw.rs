@@ -21,6 +21,8 @@ const MINUTES: u64 = 2 * 24 * 60;
 const MINUTE_MS: u64 = 60_000;
 /// The number of events above which batches are small, because each round reads all events.
 const EVENTS_SOFT_MAX: usize = 4_000;
+/// The number of events with junk names that together exceed the properties that a shard lists.
+const JUNK_EVENTS: u64 = 9;
 /// The number of draws after which the selected kinds count as inapplicable, and the step is a compaction.
 const DRAWS_MAX: usize = 100;
 
@@ -40,11 +42,13 @@ pub(super) enum Kind {
     Rollback,
     RemoveEntry,
     Redefine,
+    Copy,
+    Junk,
     Compact,
 }
 
 /// Each kind with its name in `--steps` and its weight.
-pub(super) const KINDS: [(Kind, &str, u32); 15] = [
+pub(super) const KINDS: [(Kind, &str, u32); 17] = [
     (Kind::Append, "append", 6),
     (Kind::Insert, "insert", 2),
     (Kind::Import, "import", 3),
@@ -59,6 +63,8 @@ pub(super) const KINDS: [(Kind, &str, u32); 15] = [
     (Kind::Rollback, "rollback", 2),
     (Kind::RemoveEntry, "remove-entry", 1),
     (Kind::Redefine, "redefine", 2),
+    (Kind::Copy, "copy", 1),
+    (Kind::Junk, "junk", 1),
     (Kind::Compact, "compact", 1),
 ];
 
@@ -91,7 +97,7 @@ struct Subject {
 pub(super) struct Generator {
     rng: Rng,
     /// The weight of each of [`KINDS`], or 0 if it is not selected.
-    weights: [u32; 15],
+    weights: [u32; KINDS.len()],
     /// The last number that a step or an event has taken.
     last_number: u64,
     /// The number of series of events so far.
@@ -119,15 +125,6 @@ impl Generator {
             let excluded: &[Kind] = if EXCLUSIVE.contains(&kind) { &EXCLUSIVE } else { &[] };
             let (_, second) = self.step(model, &subject, excluded);
             steps.push(Step { delay: self.pause(), ..second });
-        }
-
-        // An id that becomes an alias during its erasure takes its player with it, which no order of the steps does.
-        if let [Step { action: Action::Alias { device, player }, .. }, Step { action: Action::Forget(id), .. }]
-        | [Step { action: Action::Forget(id), .. }, Step { action: Action::Alias { device, player }, .. }] =
-            steps.as_mut_slice()
-            && id == device
-        {
-            id.clone_from(player);
         }
 
         for step in &steps {
@@ -226,6 +223,8 @@ impl Generator {
             }
             Kind::RemoveEntry => Some(Action::RemoveEntry(player)),
             Kind::Redefine => Some(Action::Redefine(self.rng.pick(&definitions::objects(&id)).clone())),
+            Kind::Copy => Some(Action::Copy),
+            Kind::Junk => Some(Action::Junk(Batch(self.events(&id, JUNK_EVENTS)))),
             Kind::Compact => Some(Action::Compact),
         }
     }

@@ -30,6 +30,9 @@ use crate::{
 /// which a fault holds back a request.
 const LATE_EFFECT_PAUSE: Duration = Duration::from_secs(12);
 
+/// The number of junk names in one event.
+const JUNK_NAMES: usize = 240;
+
 /// Completes one step, or two concurrently on different sessions. Returns the commit time of a transaction that ran
 /// alone, in Unix milliseconds.
 pub(super) async fn complete_all(
@@ -88,10 +91,10 @@ async fn complete(
 fn is_fenced(action: &Action) -> bool {
     match action {
         // These have a key, a batch number or a name.
-        Action::Append(_) | Action::Import(_) | Action::Transact(_) | Action::Job { .. } => true,
+        Action::Append(_) | Action::Junk(_) | Action::Import(_) | Action::Transact(_) | Action::Job { .. } => true,
         // These name events by sequence numbers, which the retry has removed.
         Action::Undo { .. } | Action::Delete { .. } | Action::Update { .. } => true,
-        Action::Compact => true,
+        Action::Copy | Action::Compact => true,
         Action::Insert(_)
         | Action::Alias { .. }
         | Action::Unalias(_)
@@ -116,6 +119,15 @@ async fn attempt(
             let request = AppendRequest { game: game.to_owned(), producer: None, events: encode(batch) };
             client.append_once(request, &key).await?;
         }
+        Action::Junk(batch) => {
+            let mut events = encode(batch);
+            for (event, number) in events.iter_mut().zip(batch.numbers()) {
+                let names: Vec<_> = (0..JUNK_NAMES).map(|index| format!(r#""item_{number}_{index}":"x","#)).collect();
+                event.properties.insert_str(1, &names.concat());
+            }
+            client.append_once(AppendRequest { game: game.to_owned(), producer: None, events }, &key).await?;
+        }
+        Action::Copy => definitions::copy_ids(session).await?,
         Action::Insert(batch) => insert(session, batch).await?,
         Action::Import(batch) => {
             let source = Producer::register(&client, game, &source_name(step.number)).await?.undoable();
@@ -208,7 +220,8 @@ fn source_name(import: u64) -> String {
 fn encode(batch: &Batch) -> Vec<Event> {
     let mut events = Vec::new();
     for (number, event) in &batch.0 {
-        let properties = json!({ "n": number, "sender": event.sender, "amount": event.amount, "revision": 0 });
+        let properties =
+            json!({ "n": number, "sender": event.sender, "amount": event.amount, "revision": 0, "undeclared": 1 });
         events.push(Event {
             player_id: event.sender.clone(),
             event_time_ms: event.time_ms,

@@ -215,7 +215,7 @@ impl Model {
 
     fn apply(&mut self, step: &Step) {
         match &step.action {
-            Action::Append(batch) | Action::Insert(batch) | Action::Import(batch) => {
+            Action::Append(batch) | Action::Insert(batch) | Action::Import(batch) | Action::Junk(batch) => {
                 // Every event is dated before the run, and so before any erasure.
                 for (number, event) in batch.0.iter().filter(|(_, event)| !self.forgotten.contains(&event.sender)) {
                     let owner = self.resolve(&event.sender);
@@ -290,6 +290,7 @@ impl Model {
             }
             Action::Redefine(Object::Watched(id)) => self.watched.clone_from(id),
             Action::Redefine(Object::Rollup(_) | Object::Metrics | Object::StateIndex | Object::PropertyIndex)
+            | Action::Copy
             | Action::Compact => {}
         }
     }

@@ -45,6 +45,8 @@ pub(super) enum Query {
     Cells,
     StateIndex,
     Ranks,
+    Copied,
+    Undeclared,
 }
 
 #[derive(Debug)]
@@ -60,7 +62,7 @@ pub(super) enum Request {
 }
 
 impl Query {
-    pub(super) const ALL: [Self; 20] = [
+    pub(super) const ALL: [Self; 22] = [
         Self::Count,
         Self::TypeTotals,
         Self::PlayerTotals,
@@ -81,6 +83,8 @@ impl Query {
         Self::Cells,
         Self::StateIndex,
         Self::Ranks,
+        Self::Copied,
+        Self::Undeclared,
     ];
 
     /// Returns the request and its expected rows. A query about one id is about `id`.
@@ -159,6 +163,16 @@ impl Query {
                     }
                 }
                 (Request::GoldFrom(lowest), rows)
+            }
+            Self::Copied => {
+                let forgotten = model.forgotten_player().unwrap_or_default();
+                (Request::Sql(format!("SELECT player_id FROM copied WHERE player_id = '{forgotten}'")), Vec::new())
+            }
+            // Without any event, the property may have no column.
+            Self::Undeclared if dated.is_empty() => Self::Count.prepare(model, id),
+            Self::Undeclared => {
+                let sql = "SELECT pg_typeof(undeclared)::text, count(undeclared) FROM events GROUP BY 1";
+                (Request::Scan(sql.to_owned()), vec![format!("bigint {}", dated.len())])
             }
             // The rows have no players, because the order of equal scores depends on commit times.
             Self::Ranks => {

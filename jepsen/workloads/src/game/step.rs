@@ -57,6 +57,10 @@ pub(super) enum Action {
     RemoveEntry(String),
     /// Builds a derived object again from the existing data.
     Redefine(Object),
+    /// Replaces the table `copied` with the ids that have events.
+    Copy,
+    /// Appends events whose properties have names that no other event has.
+    Junk(Batch),
     Compact,
 }
 

@@ -6,7 +6,7 @@
 
 use std::{collections::HashSet, ops::Range, sync::Arc};
 
-use galoo_proto::{Hlc, Token, record};
+use galoo_proto::{Hlc, Keyspace, Token, record};
 
 use crate::{
     Result,
@@ -87,6 +87,18 @@ pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Res
     ranges.extend(erased_ranges(view, &tokens)?.into_iter().map(|range| (Family::Producers, range)));
     ranges.push((Family::Chunks, key::keyspace_range(keyspace)));
     ranges.into_iter().try_for_each(|(family, range)| engine.compact(family, Some(&range.start..&range.end)))
+}
+
+/// Compacts deleted rows of the meta column family out of the engine's files, and their keys out of its manifest.
+pub fn rewrite_names(engine: &dyn Engine, keyspace: Keyspace) -> Result<()> {
+    let rows = key::keyspace_range(keyspace);
+    engine.compact(Family::Meta, Some(&rows.start..&rows.end))?;
+
+    // The manifest forgets a file's keys at the change after its deletion. No row has this key.
+    let mut batch = WriteBatch::default();
+    batch.delete(Family::Meta, key::erasures(keyspace).start);
+    engine.write(batch)?;
+    engine.flush()
 }
 
 /// Returns the ranges of the producers column family that may have held the players with `tokens`, in key order.

@@ -40,7 +40,7 @@ impl ApplyBatch {
             return Ok(rejected(Reason::PreconditionFailed, 0, "events have moved meanwhile".to_owned()));
         }
 
-        self.learn_properties(&properties);
+        self.learn_properties(&properties)?;
         replacements.iter().for_each(|event| self.store(event));
         self.hide(seqs, tokens, replacements.len(), tie_keys)?;
         Ok(done(true))

@@ -11,7 +11,6 @@ use galoo_proto::{
         alias_change::{Correct, MoveIn, MoveOut, Step},
         rejection::Reason,
     },
-    limits::ALIASES_PER_PLAYER_MAX,
     record::{Identity, Intent, Link, Move, MovedBlock},
     value::Event,
 };
@@ -104,7 +103,9 @@ impl ApplyBatch {
             Some(Step::AliasOf(target)) => !target.is_empty() && target != player,
             Some(Step::AddAlias(alias)) => {
                 identity.alias_of.is_empty()
-                    && (identity.aliases.len() < ALIASES_PER_PLAYER_MAX || identity.aliases.contains(alias))
+                    && (change.is_unlimited
+                        || identity.aliases.len() < super::plan::OLD_ALIASES_MAX
+                        || identity.aliases.contains(alias))
             }
             Some(Step::MoveOut(out)) => {
                 let is_covered = |seq: u64| out.after_seq < seq && seq <= out.through_seq;

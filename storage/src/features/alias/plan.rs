@@ -8,14 +8,19 @@ use galoo_proto::{
         AliasChange,
         alias_change::{Correct, MoveIn, MoveOut, Step},
     },
-    limits::TRANSACTION_PLAYERS_MAX,
+    limits::{BATCH_BYTES_MAX, TRANSACTION_PLAYERS_MAX},
     record::Identity,
     validate::event_bytes,
     value::{Event, PlayerWrite},
 };
 
 use super::Attribution;
-use crate::{Result, deletion::encode_seqs, scan::EventFilter, view::View};
+use crate::{
+    Result,
+    deletion::{encode_seqs, plan::EventChange},
+    scan::EventFilter,
+    view::View,
+};
 
 /// The finest resolution at which a move records the times of its events: one hour.
 const SLOT_MS_MIN: i64 = 3_600_000;
@@ -24,6 +29,9 @@ const SLOTS_MAX: usize = 32;
 
 /// The maximum number of aliases whose events one transaction corrects. Each takes two players.
 pub const CORRECTED_ALIASES_MAX: usize = TRANSACTION_PLAYERS_MAX / 2;
+
+/// The number of a player's aliases beyond which a change needs `is_unlimited`, and so shard format 14.
+pub const OLD_ALIASES_MAX: usize = 100;
 
 /// One player's part of a transaction.
 pub type AliasWrite = (PlayerWrite, AliasChange);
@@ -45,7 +53,7 @@ impl MoveBudget {
 }
 
 fn write(player: &str, events: Vec<Event>, step: Step) -> AliasWrite {
-    let change = AliasChange { step: Some(step), source: String::new() };
+    let change = AliasChange { step: Some(step), ..AliasChange::default() };
     (PlayerWrite { player_id: player.to_owned(), events, ..PlayerWrite::default() }, change)
 }
 
@@ -60,6 +68,23 @@ pub fn create(alias: &str, player: &str) -> [AliasWrite; 2] {
 /// Returns the write that begins to remove an alias of `player`.
 pub fn leave(alias: &str, player: &str) -> AliasWrite {
     write(alias, Vec::new(), Step::Leave(player.to_owned()))
+}
+
+/// Returns the replacements for the first of the events of an alias that have moved. Blocks.
+pub fn next_returns(view: &View, alias: &str, events_max: usize) -> Result<Vec<EventChange>> {
+    let moved_seq = view.identity(alias)?.moved_seq;
+    let mut changes = Vec::new();
+    let mut bytes = 0;
+    for stored in view.attributed(Attribution::AsSent).events_after(Seq(0), EventFilter::player(alias)) {
+        let stored = stored?;
+        if stored.seq > moved_seq || changes.len() >= events_max || bytes >= BATCH_BYTES_MAX {
+            break;
+        }
+        let event = stored.event.unwrap_or_default();
+        bytes += event_bytes(&event);
+        changes.push(EventChange::new(alias, Seq(stored.seq), Some(Box::new(event))));
+    }
+    Ok(changes)
 }
 
 /// Returns the writes that remove an alias whose row is `identity`, after its events have returned.

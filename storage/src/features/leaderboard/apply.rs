@@ -147,7 +147,7 @@ impl ApplyBatch {
             Some((board, Step::Backfill(step))) => self.backfill_leaderboard(board, &step)?,
             Some((board, Step::RemoveStale(step))) => self.remove_stale_entries(board, &step)?,
             Some((board, Step::DropPeriodsBefore(period))) => self.drop_leaderboard_periods(board, period),
-            Some((board, Step::EndPeriods(step))) => self.end_leaderboard_periods(board, &step),
+            Some((board, Step::EndPeriods(step))) => self.end_leaderboard_periods(board, &step)?,
         };
         Ok(done(changed))
     }
@@ -234,13 +234,13 @@ impl ApplyBatch {
         Ok(changed)
     }
 
-    fn end_leaderboard_periods(&mut self, board: usize, step: &EndPeriods) -> bool {
+    fn end_leaderboard_periods(&mut self, board: usize, step: &EndPeriods) -> Result<bool> {
         // After a split, only the owner of the events may advance its copy of `ended_before`.
         let is_home = self.owns(Token::of(END_EVENT_PLAYER));
         let now_ms = unix_ms(self.hlc);
         let state = &mut self.leaderboards.boards[board];
         if !is_home || state.ended_before != step.from {
-            return false;
+            return Ok(false);
         }
 
         let in_period = state.definition.period_at(now_ms).unwrap_or(0);
@@ -248,9 +248,9 @@ impl ApplyBatch {
         state.ends.retain(|end| end.in_period < in_period);
         state.ends.push(LeaderboardEnd { before: step.before, in_period });
         self.store_leaderboards();
-        self.learn_properties(&step.properties);
+        self.learn_properties(&step.properties)?;
         step.events.iter().for_each(|event| self.store(event));
-        true
+        Ok(true)
     }
 
     fn drop_leaderboard_periods(&mut self, board: usize, before: u64) -> bool {

@@ -27,6 +27,10 @@ impl ApplyBatch {
         if let Some(locked) = self.locks.conflict([player]) {
             return Ok(locked);
         }
+        if forget.refuses_alias && !self.identity(player)?.alias_of.is_empty() {
+            let detail = format!("{player:?} has just become an alias of another player, so it was not erased");
+            return Ok(rejected(Reason::CellConflict, 0, detail));
+        }
 
         // Each replica deletes this row once its own files are purged, so no outcome may depend on the row's content.
         let key = key::erasure(keyspace, player);

@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use galoo_proto::{Hlc, Token, value::Event};
 use ring::digest::{SHA256, digest};
 
-use crate::{Error, Result, engine::Family, key, shard::apply_batch::ApplyBatch};
+use crate::{Error, Result, engine::Family, key, shard::apply_batch::ApplyBatch, view::View};
 
 /// Returns the hash under which an erased player is remembered. Unlike a token, it cannot be made to collide.
 pub fn player_hash(player: &str) -> Vec<u8> {
@@ -20,6 +20,14 @@ pub fn player_hash(player: &str) -> Vec<u8> {
 pub(crate) fn erased_at(row: &[u8]) -> Result<Hlc> {
     let bytes = row.try_into().map_err(|_| Error::row("erased player", "expected 8 bytes"))?;
     Ok(Hlc(u64::from_be_bytes(bytes)))
+}
+
+impl View {
+    /// Returns the time of a player's last erasure, unless that has preceded shard format 14.
+    pub fn erased_at(&self, player: &str) -> Result<Option<Hlc>> {
+        let key = key::erased(self.keyspace(), Token::of(player), &player_hash(player));
+        self.reader().get(Family::Producers, &key)?.as_deref().map(erased_at).transpose()
+    }
 }
 
 impl ApplyBatch {

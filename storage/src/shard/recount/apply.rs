@@ -17,6 +17,10 @@ use crate::{
 impl ApplyBatch {
     /// Begins a recount, or stores its results unless another one has begun since.
     pub(crate) fn recount_catalogs(&mut self, recount: Recount) -> Result<Outcome> {
+        if recount.recounted_hlc != 0 {
+            self.state.recounted_hlc = self.state.recounted_hlc.max(recount.recounted_hlc);
+            return Ok(done(true));
+        }
         if recount.begun_hlc == 0 {
             self.state.recount_hlc = self.hlc.0;
             return Ok(done(true));
@@ -32,10 +36,31 @@ impl ApplyBatch {
             self.store_property(name, record::Property { live_kinds, ..stored });
         }
         recount.columns.iter().try_for_each(|column| self.recount_column(column))?;
+        self.recount_names(&recount)?;
         if recount.is_last {
             self.state.recount_hlc = 0;
         }
         Ok(done(true))
+    }
+
+    fn recount_names(&mut self, recount: &Recount) -> Result<()> {
+        self.learn_properties(&recount.found_properties)?;
+        if recount.has_all_properties {
+            self.state.has_all_properties = true;
+            self.state.properties_revision += 1;
+        }
+
+        let is_unwritten = |stored: &record::Property| stored.recount_hlc != recount.begun_hlc;
+        for name in &recount.dead_properties {
+            if self.properties.get(name).is_some_and(is_unwritten) {
+                self.unlist_property(name);
+            }
+        }
+        for hash in &recount.dead_hashes {
+            let stored = self.unlisted_property(hash)?.filter(is_unwritten);
+            self.store_unlisted(hash, stored, None);
+        }
+        Ok(())
     }
 
     fn recount_column(&mut self, recounted: &RecountedColumn) -> Result<()> {
@@ -52,8 +77,10 @@ impl ApplyBatch {
 
         // The columns from before shard format 12 belong to `players`.
         let removed = key::removed_column(self.keyspace, group.unwrap_or(IdGroup::PLAIN), &family, &qualifier);
-        let column = self.stored_column(&removed)?.map_or(column, |earlier| earlier.with(column));
-        self.set(Family::Meta, removed, column.encode());
+        let earlier = self.stored_column(&removed)?;
+        if earlier.is_some() || !recounted.leaves_no_hash {
+            self.set(Family::Meta, removed, earlier.map_or(column, |earlier| earlier.with(column)).encode());
+        }
         self.unset(Family::Meta, key);
         self.state.removed_column_hlc = self.hlc.0;
         Ok(())

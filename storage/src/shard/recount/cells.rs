@@ -1,10 +1,13 @@
 //! Finds the kinds of the values that a shard's cells still have, and the names that no cell has.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::Range,
+};
 
-use galoo_proto::{Hlc, command::recount::RecountedColumn};
+use galoo_proto::{Hlc, command::recount::RecountedColumn, limits::REMOVED_NAMES_MAX};
 
-use super::Scope;
+use super::{Scope, Witnesses};
 use crate::{
     Error, Result,
     cell::{CurrentCell, is_readable},
@@ -15,7 +18,7 @@ use crate::{
     view::View,
 };
 
-/// A family with more names in one shard loses those without a value even if no player was erased.
+/// A family with more names in one shard loses those without a value at once, although the past may have one.
 const FAMILY_NAMES_MAX: usize = 1_000;
 /// The number of columns that one pass reads.
 const PASS_COLUMNS_MAX: usize = 200_000;
@@ -24,20 +27,12 @@ const STEP_ROWS_MAX: usize = 50_000;
 /// Stored keys and positions omit the keyspace, which changes when the shard joins another group.
 const KEYSPACE_BYTES: usize = size_of::<u64>();
 
-/// When the name of a column is removed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Removal {
-    Never,
-    /// Once not even a read of the past finds a cell.
-    WithoutHistory,
-    WithoutValue,
-}
-
 struct ColumnCount {
     key: Vec<u8>,
-    /// The group whose ids have written the column, unless it is unattributed.
+    /// The group whose ids have written the column, unless that precedes shard format 12.
     group: Option<IdGroup>,
-    removal: Removal,
+    /// Whether the name stays while a read of the past finds a cell.
+    follows_history: bool,
     stored: Kinds,
     found: Kinds,
     has_history: bool,
@@ -50,18 +45,14 @@ fn is_mixed(kinds: Kinds) -> bool {
 impl ColumnCount {
     /// Returns whether further values cannot change the column.
     fn is_decided(&self) -> bool {
-        self.found != Kinds::default() && (!is_mixed(self.stored) || is_mixed(self.found))
+        if self.found == Kinds::default() {
+            return self.stored == self.found && self.follows_history && self.has_history;
+        }
+        !is_mixed(self.stored) || is_mixed(self.found)
     }
 
-    fn change(&self) -> Option<RecountedColumn> {
-        let is_removed = self.found == Kinds::default()
-            && (self.removal == Removal::WithoutValue
-                || (self.removal == Removal::WithoutHistory && !self.has_history));
-        (is_removed || (!self.is_decided() && self.found != self.stored)).then(|| RecountedColumn {
-            key: self.key.clone(),
-            kinds: self.found.0.into(),
-            is_removed,
-        })
+    fn is_removed(&self) -> bool {
+        self.found == Kinds::default() && !(self.follows_history && self.has_history)
     }
 }
 
@@ -69,36 +60,38 @@ impl ColumnCount {
 pub(super) struct CellCounts {
     /// The columns that are not decided.
     open: HashMap<CellName, Vec<ColumnCount>>,
+    /// The cells to read first.
+    earlier_witnesses: BTreeSet<Vec<u8>>,
+    /// The cells beyond the first page that have decided a column.
+    pub(super) witnesses: Option<BTreeSet<Vec<u8>>>,
     /// The first key that has not been read, or `None` after the last one.
     next_cell: Option<Vec<u8>>,
     pub(super) next_column: Option<Vec<u8>>,
+    /// The number of removed names of which a family keeps a hash.
+    hashes_max: usize,
+    pub(super) changes: Vec<RecountedColumn>,
 }
 
 impl CellCounts {
-    pub(super) fn new(view: &View, scope: &Scope) -> Result<Self> {
-        let mut counts = Self { next_cell: Some(Vec::new()), ..Self::default() };
-        if !scope.has_cells && !scope.has_departures {
-            return Ok(counts);
+    pub(super) fn new(view: &View, scope: &Scope, witnesses: &Witnesses) -> Result<Self> {
+        if !scope.has_cells {
+            return Ok(Self::default());
         }
+        let mut counts = Self {
+            earlier_witnesses: witnesses.cells.clone().unwrap_or_default(),
+            witnesses: Some(BTreeSet::new()),
+            next_cell: Some(Vec::new()),
+            hashes_max: if scope.has_format_14 { REMOVED_NAMES_MAX } else { usize::MAX },
+            ..Self::default()
+        };
         let columns = counts.read_columns(view, &scope.first_column)?;
-
-        // A split copies all names, including those of the players who went to the other shard.
-        let state = view.state();
-        let departed = Hlc(state.erased_hlc.max(state.split.map_or(0, |split| split.hlc)));
         for family in columns.chunk_by(|left, right| family_prefix(&left.0) == family_prefix(&right.0)) {
-            let is_large = family.len() > FAMILY_NAMES_MAX;
             for (key, column) in family {
-                let removal = match is_large {
-                    true => Removal::WithoutValue,
-                    false if scope.has_departures && column.first_written < departed => Removal::WithoutHistory,
-                    false if is_mixed(column.live_kinds) => Removal::Never,
-                    false => continue,
-                };
                 let (group, name) = key::parse_column(key).ok_or_else(|| Error::row("column key", "malformed"))?;
                 counts.open.entry(name).or_default().push(ColumnCount {
                     key: key[KEYSPACE_BYTES..].to_vec(),
-                    group: group.filter(|group| *group != IdGroup::OVERFLOW),
-                    removal,
+                    group,
+                    follows_history: family.len() <= FAMILY_NAMES_MAX,
                     stored: column.live_kinds,
                     found: Kinds::default(),
                     has_history: false,
@@ -128,23 +121,37 @@ impl CellCounts {
 
     /// Returns the earliest time whose cells matter. Only some names depend on the history, which costs more to read.
     fn since(&self, view: &View) -> Hlc {
-        let needs_history = self.open.values().flatten().any(|count| count.removal == Removal::WithoutHistory);
+        let needs_history = self.open.values().flatten().any(|count| count.follows_history);
         if needs_history { Hlc(0) } else { view.hlc() }
     }
 
     /// Reads a page of cells. Returns whether the counts have ended.
     pub(super) fn step(&mut self, view: &View) -> Result<bool> {
-        let Some(next) = self.next_cell.take().filter(|_| !self.open.is_empty()) else { return Ok(true) };
+        let Some(next) = self.next_cell.take() else { return Ok(true) };
+        let since = self.since(view);
+        for witness in std::mem::take(&mut self.earlier_witnesses) {
+            let start = key::in_keyspace(view.keyspace(), &witness);
+            self.read_cells(view, since, &start..&key::prefix_end(&start), true)?;
+        }
+
         let start = key::in_keyspace(view.keyspace(), &next);
-        let end = key::keyspace_range(view.keyspace()).end;
-        let mut rows = view.cells_since(self.since(view), &start..&end, Direction::Forward)?;
+        self.read_cells(view, since, &start..&key::keyspace_range(view.keyspace()).end, !next.is_empty())?;
+        if self.next_cell.is_none() {
+            self.changes = self.find_changes(view)?;
+        }
+        Ok(self.next_cell.is_none())
+    }
+
+    /// Reads up to a page of the cells in `range`. Sets the next cell if there are more.
+    fn read_cells(&mut self, view: &View, since: Hlc, range: Range<&[u8]>, are_witnesses: bool) -> Result<()> {
+        let mut rows = view.cells_since(since, range, Direction::Forward)?;
         let mut read = 0;
         while !self.open.is_empty()
             && let Some((key, row)) = rows.next()?
         {
             if read == STEP_ROWS_MAX {
                 self.next_cell = Some(key[KEYSPACE_BYTES..].to_vec());
-                return Ok(false);
+                return Ok(());
             }
             read += 1;
             let CellKey::Cell { player, family, qualifier } = key::parse_cell(key)? else { continue };
@@ -154,23 +161,56 @@ impl CellCounts {
             let newest = CurrentCell::decode(row)?.values.into_iter().next();
             let live = newest.filter(|newest| newest.expires > view.read_time());
             let group = IdGroup::of_id(&player);
-            for count in counts.iter_mut().filter(|count| count.group.is_none_or(|own| own == group)) {
+            let has_row = |own: IdGroup| own == group || own == IdGroup::OVERFLOW;
+            for count in counts.iter_mut().filter(|count| count.group.is_none_or(has_row)) {
                 // A replica of an earlier format does not know whole floats, so only a column that has them gets one.
                 let kind_of = if WHOLE_FLOAT.within(count.stored) { precise_kind } else { value_kind };
                 count.found = count.found.with(live.as_ref().map_or(Kinds::default(), |live| kind_of(&live.value)));
                 count.has_history |= is_readable(Family::Cells, row, Hlc(view.state().gc_hlc));
+            }
+            if are_witnesses && counts.iter().any(|count| count.is_decided() && count.follows_history) {
+                self.witnesses.get_or_insert_default().insert(key[KEYSPACE_BYTES..].to_vec());
             }
             counts.retain(|count| !count.is_decided());
             if counts.is_empty() {
                 self.open.remove(&name);
             }
         }
-        Ok(true)
+        Ok(())
     }
 
-    pub(super) fn changes(&self) -> Vec<RecountedColumn> {
-        let mut changes: Vec<_> = self.open.values().flatten().filter_map(ColumnCount::change).collect();
+    /// Returns the changes of the columns that no cell has decided.
+    fn find_changes(&self, view: &View) -> Result<Vec<RecountedColumn>> {
+        let mut hashes_by_family: HashMap<Vec<u8>, usize> = HashMap::new();
+        let mut changes = Vec::new();
+        for ((family, _), counts) in &self.open {
+            for count in counts.iter().filter(|count| count.is_removed() || count.found != count.stored) {
+                let mut leaves_no_hash = false;
+                if count.is_removed() {
+                    let range = key::removed_of_family(view.keyspace(), count.group.unwrap_or(IdGroup::PLAIN), family);
+                    let hashes = match hashes_by_family.get(&range.start) {
+                        Some(hashes) => *hashes,
+                        None => count_hashes(view, &range)?,
+                    };
+                    leaves_no_hash = hashes >= self.hashes_max;
+                    hashes_by_family.insert(range.start, hashes + 1);
+                }
+                let key = count.key.clone();
+                let is_removed = count.is_removed();
+                changes.push(RecountedColumn { key, kinds: count.found.0.into(), is_removed, leaves_no_hash });
+            }
+        }
         changes.sort_unstable_by(|left, right| left.key.cmp(&right.key));
-        changes
+        Ok(changes)
     }
+}
+
+/// Counts the removed columns in `range`, up to their limit.
+fn count_hashes(view: &View, range: &Range<Vec<u8>>) -> Result<usize> {
+    let mut rows = view.reader().rows(Family::Meta, &range.start..&range.end, Direction::Forward)?;
+    let mut count = 0;
+    while count < REMOVED_NAMES_MAX && rows.next()?.is_some() {
+        count += 1;
+    }
+    Ok(count)
 }

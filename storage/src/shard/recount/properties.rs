@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use galoo_proto::command::PropertyKinds;
 
-use super::Scope;
+use super::{Scope, Witnesses};
 use crate::{
     Result,
     alias::Attribution,
@@ -13,18 +13,6 @@ use crate::{
     scan::EventFilter,
     view::{Source, View},
 };
-
-/// For each property, a sequence number in the source that completed its kinds. An odd value usually stays, so the next
-/// pass reads that source first.
-#[derive(Clone, Debug, Default)]
-pub struct Witnesses(HashMap<String, u64>);
-
-impl Witnesses {
-    /// Adds newer witnesses.
-    pub fn extend(&mut self, newer: Self) {
-        self.0.extend(newer.0);
-    }
-}
 
 struct PropertyCount {
     name: String,
@@ -72,7 +60,7 @@ impl PropertyCounts {
                 if (stored.is_mixed() || is_odd) && !is_fixed() {
                     // Nulls fit every type, so they are not looked for.
                     let found = Kinds(stored.kinds.0 & Kinds::NULL.0).into();
-                    let witness = witnesses.0.get(&name).copied();
+                    let witness = witnesses.properties.get(&name).copied();
                     unread.push(PropertyCount { name, stored, found, witness, read_from: u64::MAX });
                 }
             }
@@ -105,8 +93,8 @@ impl PropertyCounts {
         Ok(false)
     }
 
-    pub(super) fn witnesses(&self) -> Witnesses {
-        Witnesses(self.ended.iter().filter_map(|count| Some((count.name.clone(), count.witness?))).collect())
+    pub(super) fn witnesses(&self) -> HashMap<String, u64> {
+        self.ended.iter().filter_map(|count| Some((count.name.clone(), count.witness?))).collect()
     }
 
     pub(super) fn changes(&self) -> Vec<PropertyKinds> {

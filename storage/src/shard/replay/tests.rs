@@ -133,11 +133,7 @@ fn a_child_exists_only_from_its_split_on() {
 #[test]
 fn an_erasure_after_the_cutoff_applies_but_an_earlier_one_keeps_later_writes() {
     let forget = || {
-        Body::ForgetPlayer(ForgetPlayer {
-            range: Some(half(LOW).into()),
-            player_id: player(LOW),
-            discards_late_events: false,
-        })
+        Body::ForgetPlayer(ForgetPlayer { range: Some(half(LOW).into()), player_id: player(LOW), ..Default::default() })
     };
     let log = [(LOW, LOW, 10, earn(LOW, 1)), (LOW, LOW, 20, forget()), (LOW, LOW, 30, earn(LOW, 10))];
     assert_eq!([15, 25, 35].map(|cutoff| halves(&log, cutoff)[0]), [0, 0, 10]);

@@ -110,7 +110,7 @@ impl Game {
             Body::ForgetPlayer(ForgetPlayer {
                 range: Some(range.into()),
                 player_id: player.into(),
-                discards_late_events: false,
+                ..Default::default()
             }),
         );
     }

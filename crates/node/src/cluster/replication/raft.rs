@@ -259,6 +259,7 @@ impl RaftThread {
                     error!(%failure, "Raft log truncation failed");
                 }
             }
+            Input::ReleaseEntries { group, index } => self.raft.release_entries(group, index),
             Input::SnapshotCreated { group, offer } => {
                 self.creating_snapshot.remove(&group);
                 if let Some(offer) = offer {

@@ -3,22 +3,13 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use galoo_proto::{
-    GameId, Seq,
-    admin::RemoveAliasResponse,
-    limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
-    validate::{self, event_bytes},
-};
-use galoo_storage::{
-    alias::{Attribution, plan},
-    scan::EventFilter,
-    view::View,
-};
+use galoo_proto::{GameId, admin::RemoveAliasResponse, limits::BATCH_EVENTS_MAX, validate};
+use galoo_storage::alias::plan::{self, next_returns};
 use tokio::time::{Instant, sleep};
 
 use super::writes::Backlog;
 use crate::{
-    EventChange, NodeError, Writes, blocking,
+    NodeError, Writes, blocking,
     node::{DEADLINE, RETRY_DELAY},
     reads::locks::still_locked,
     writes::corrections::Chosen,
@@ -26,23 +17,6 @@ use crate::{
 
 /// Maximum aliases that the undo of an import removes concurrently.
 const CONCURRENT_REMOVALS_MAX: usize = 32;
-
-/// Returns the replacements for the first of the events of an alias that have moved. Blocks.
-fn next_returns(view: &View, alias: &str, events_max: usize) -> galoo_storage::Result<Vec<EventChange>> {
-    let moved_seq = view.identity(alias)?.moved_seq;
-    let mut changes = Vec::new();
-    let mut bytes = 0;
-    for stored in view.attributed(Attribution::AsSent).events_after(Seq(0), EventFilter::player(alias)) {
-        let stored = stored?;
-        if stored.seq > moved_seq || changes.len() >= events_max || bytes >= BATCH_BYTES_MAX {
-            break;
-        }
-        let event = stored.event.unwrap_or_default();
-        bytes += event_bytes(&event);
-        changes.push(EventChange::new(alias, Seq(stored.seq), Some(Box::new(event))));
-    }
-    Ok(changes)
-}
 
 impl Writes {
     /// Removes an alias, and returns the events that it has sent to it. Does nothing if the id is not an alias.

@@ -7,11 +7,11 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use galoo_cluster::transaction::Plan;
 use galoo_proto::{
-    Token,
+    ClusterVersion, Token,
     command::{Rejection, rejection::Reason},
     data::{AliasPair, AliasRequest, AliasResult, alias_result::Status},
     entity,
-    limits::{ALIAS_PAIRS_MAX, ALIASES_PER_PLAYER_MAX, BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
+    limits::{ALIAS_PAIRS_MAX, BATCH_BYTES_MAX, BATCH_EVENTS_MAX},
     record::Identity,
     validate::{self, Invalid, is_placeholder},
     value::EntityKind,
@@ -79,9 +79,6 @@ fn decide(alias: &str, own: &Identity, player: &str, target: &Identity) -> Optio
                 "{:?} stands for a missing id, which many people share",
                 if is_placeholder(alias) { alias } else { player }
             )
-        }
-        _ if target.aliases.len() >= ALIASES_PER_PLAYER_MAX && !is_listed => {
-            format!("{player:?} already has {ALIASES_PER_PLAYER_MAX} aliases, which is the limit")
         }
         _ => return None,
     };
@@ -181,9 +178,14 @@ impl Writes {
                 if results[index].is_some() {
                     continue;
                 }
+                let is_unlimited = targets[position].aliases.len() >= plan::OLD_ALIASES_MAX;
+                if is_unlimited {
+                    self.local.require_version(ClusterVersion::V5, "a further alias of this player")?;
+                }
                 let is_new = own[position].alias_of.is_empty();
                 for mut write in plan::create(alias, player).into_iter().skip(usize::from(!is_new)) {
                     write.1.source = source.to_owned();
+                    write.1.is_unlimited = is_unlimited;
                     created.push((index, alias, player));
                     writes.push(write);
                 }
@@ -346,13 +348,12 @@ mod tests {
             decide(alias, own, player, target).map(|result| (result.status(), result.player_id))
         };
         let refused = Some((Status::Refused, String::new()));
-        assert_eq!(status("d", &with(0), "ann", &with(99)), None);
+        assert_eq!(status("d", &with(0), "ann", &with(100)), None);
         assert_eq!(status("x", &alias_of("ann"), "ann", &with(100)), Some((Status::Exists, "ann".to_owned())));
         assert_eq!(status("d", &alias_of("ann"), "ann", &with(0)), None, "the player must list it again");
         assert_eq!(status("d", &alias_of("bob"), "ann", &with(0)), Some((Status::Refused, "bob".to_owned())));
         assert_eq!(status("d", &with(0), "d", &with(0)), refused);
         assert_eq!(status("d", &with(1), "ann", &with(0)), refused);
-        assert_eq!(status("d", &with(0), "ann", &with(100)), refused);
         assert_eq!(status("anonymous-7", &with(0), "ann", &with(0)), refused);
     }
 }

@@ -46,7 +46,12 @@ impl Catalog {
         let (meta, game_id) = self.read_latest_meta(game).await?;
         let rollups: Vec<Rollup> = meta.rollups(game_id).cloned().collect();
         let views = self.reads.game_views(game).await?;
-        let catalog = blocking(move || PropertyCatalog::of(&views)).await??;
+        let definitions: Vec<_> = rollups.iter().filter_map(|rollup| Definition::parse(rollup).ok()).collect();
+        let read = move || {
+            let names = definitions.iter().flat_map(Definition::properties).map(|(name, _)| name);
+            Arc::new(PropertyCatalog::of(&views)?).with_unlisted(&views, names)
+        };
+        let catalog = blocking(read).await??;
         let mut is_done = true;
         for rollup in &rollups {
             if rollup.is_replaced(rollups.iter()) {

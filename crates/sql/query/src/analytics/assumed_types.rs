@@ -145,7 +145,7 @@ async fn search_types(session: &SessionState, statement: &Statement, purpose: Pu
         }
     }
 
-    let catalog = tables.layouts.catalog(&tables.snapshot.shards).map_err(external)?;
+    let catalog = catalog_with(tables, usages.iter().map(|(name, _)| name)).map_err(external)?;
     let assumed = &tables.assumed;
     let mut search = Search { session, statement, purpose, assumed, catalog, usages, stored, missing: Types::new() };
     if !cells.is_empty() {
@@ -163,6 +163,12 @@ async fn search_types(session: &SessionState, statement: &Statement, purpose: Pu
     planned
 }
 
+/// Returns the catalog with the listed properties and those of `names`.
+fn catalog_with<'n>(tables: &GameTables, names: impl Iterator<Item = &'n str>) -> galoo_storage::Result<Arc<Catalog>> {
+    let shards = &tables.snapshot.shards;
+    tables.layouts.catalog(shards)?.with_unlisted(shards, names)
+}
+
 /// Like [`plan`], for the text of one query.
 pub(crate) async fn plan_text(session: &SessionState, sql: &str, purpose: Purpose) -> Result<LogicalPlan> {
     let statement = syntax::query(sql)?;
@@ -178,7 +184,7 @@ pub fn warnings(session: &SessionState) -> Vec<String> {
         return Vec::new();
     }
     // Planning has read the same catalog.
-    let catalog = tables.layouts.catalog(&tables.snapshot.shards).unwrap_or_default();
+    let catalog = catalog_with(tables, types.keys().map(String::as_str)).unwrap_or_default();
     types.keys().filter(|name| !has_values(&catalog, name)).map(|name| omissions::missing_warning(name)).collect()
 }
 
@@ -287,7 +293,7 @@ impl Search<'_> {
         // A name that differs from a column only in case is a mistake, for which the error has a hint.
         let is_misspelled = valid_fields.iter().any(|valid| valid.name.eq_ignore_ascii_case(&field.name));
         let is_new = self.catalog.get(name).is_none() && !self.missing.contains_key(name);
-        let has_capacity = self.missing.len() < MISSING_MAX && !self.catalog.is_full();
+        let has_capacity = self.missing.len() < MISSING_MAX && !self.catalog.is_incomplete();
         let usage = self.usages.get(name).filter(|_| self.purpose != Purpose::Query || self.stored.contains(name))?;
         (is_new && has_capacity && !is_misspelled && name.len() <= PROPERTY_NAME_BYTES_MAX)
             .then(|| (name.to_owned(), usage))

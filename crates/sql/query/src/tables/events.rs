@@ -45,6 +45,7 @@ use crate::{
         pushdown::{self, lookups, properties},
     },
     rollup::analyze::ExprAnalyzer,
+    semantics::UsedColumns,
     tables::{
         game::Rollups,
         provider_methods::forward_scan,
@@ -212,6 +213,21 @@ impl EventsTable {
             assumed: Types::new(),
             partitions,
         })
+    }
+
+    /// Adds a column for each unlisted property that a statement names. `used` is called only if there can be any.
+    pub(crate) fn with_unlisted(self, used: impl FnOnce() -> UsedColumns) -> Result<Self> {
+        if !self.layout.catalog.has_unlisted() {
+            return Ok(self);
+        }
+        let used = used();
+        let names = used.names.iter().filter_map(|name| property_name(name));
+        let catalog = self.layout.catalog.clone().with_unlisted(&self.views, names).map_err(external)?;
+        if Arc::ptr_eq(&catalog, &self.layout.catalog) {
+            return Ok(self);
+        }
+        let layout = Layout::of(Arc::unwrap_or_clone(catalog), self.layout.indexed.clone());
+        Ok(Self { layout: Arc::new(layout), shown: None, ..self })
     }
 
     /// Returns the table as it would be if the properties had been declared with these types.

@@ -40,6 +40,7 @@ use crate::{
         events::Layouts,
         leaderboards::LeaderboardsTable,
         provider_methods::{TableFuture, forward_table},
+        state::statement::used_columns,
     },
 };
 
@@ -123,6 +124,7 @@ impl GameTables {
         let cache = self.cache.clone();
         let mut events = EventsTable::new(shards, rollups, cache, &self.layouts, self.partitions)?;
         events.as_of_ms = self.snapshot.as_of.map(|as_of| as_of.millis());
+        let events = events.with_unlisted(|| used_columns(if has_tie_keys { TIED_EVENTS } else { EVENTS }))?;
         let events = events.with_types(self.assumed.get().unwrap_or_default());
         let events = Arc::new(if has_tie_keys || self.orders_ties { events.with_tie_keys() } else { events });
         if self.snapshot.as_of.is_none() && !self.orders_ties {

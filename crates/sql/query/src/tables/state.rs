@@ -6,7 +6,7 @@
 mod columns;
 mod conditions;
 mod indexes;
-mod statement;
+pub(super) mod statement;
 #[cfg(test)]
 mod tests;
 

@@ -17,7 +17,7 @@ use super::{
     table::Table,
     unsupported,
 };
-use crate::{SqlError, catalog::PUBLIC};
+use crate::{SqlError, catalog::PUBLIC, plan::Planned};
 
 /// Maximum number of temporary tables of a connection.
 const TEMP_TABLES_MAX: usize = 100;
@@ -54,26 +54,11 @@ impl Run<'_> {
             let message = format!("a connection may have at most {TEMP_TABLES_MAX} temporary tables");
             return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
         }
-        let player_column = self.player_column(create)?;
+        let player_column = self.player_column(create, is_temp).await?;
         // As in `begin_load`, the part precedes the query.
         let is_loaded = player_column.is_some() && matches!(contents, Contents::Query { has_data: true, .. });
         let part = if is_loaded { Some(self.writer.open_part(true).await?) } else { None };
-        let (definition, query) = match contents {
-            Contents::Columns(definition) => (definition.clone(), None),
-            Contents::Query { text, names, has_data } => {
-                let (planned, columns) = self.plan_query(&with_exact_constants(text)?, *has_data).await?;
-                if names.len() > columns.fields.len() {
-                    return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "too many column names were specified"));
-                }
-                let mut fields = Vec::new();
-                for (at, (shown, field)) in columns.fields.iter().zip(planned.plan.schema().fields().iter()).enumerate()
-                {
-                    fields.push(stored_field(names.get(at).unwrap_or(shown.name()), field)?);
-                }
-                let rules = vec![Rule::default(); fields.len()];
-                (Definition::new(fields, rules)?, has_data.then_some(planned))
-            }
-        };
+        let (definition, query) = self.definition_of(contents, true).await?;
         let definition = definition.with_player_column(name, player_column)?;
         let handle = Handle { name: name.clone(), is_temp, definition: Arc::new(definition) };
         for column in 0..handle.definition.schema.fields().len() {
@@ -86,6 +71,30 @@ impl Run<'_> {
         loader.part = part;
         self.load(&mut loader, planned).await?;
         Ok(format!("SELECT {}", self.finish(loader, None).await?))
+    }
+
+    /// Returns the definition of a new table. If the statement `runs`, also returns the plan of the query that fills it.
+    pub(super) async fn definition_of(
+        &self,
+        contents: &Contents,
+        runs: bool,
+    ) -> Result<(Definition, Option<Planned>), SqlError> {
+        Ok(match contents {
+            Contents::Columns(definition) => (definition.clone(), None),
+            Contents::Query { text, names, has_data } => {
+                let (planned, columns) = self.plan_query(&with_exact_constants(text)?, runs && *has_data).await?;
+                if names.len() > columns.fields.len() {
+                    return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "too many column names were specified"));
+                }
+                let mut fields = Vec::new();
+                for (at, (shown, field)) in columns.fields.iter().zip(planned.plan.schema().fields().iter()).enumerate()
+                {
+                    fields.push(stored_field(names.get(at).unwrap_or(shown.name()), field)?);
+                }
+                let rules = vec![Rule::default(); fields.len()];
+                (Definition::new(fields, rules)?, (runs && *has_data).then_some(planned))
+            }
+        })
     }
 
     /// Adds a unique constraint for a unique index. Tables are scanned in memory, so any other index has no effect.

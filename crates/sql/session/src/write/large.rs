@@ -35,6 +35,8 @@ use crate::{
 
 /// The setting that declares the player column of the tables that the connection creates.
 pub(super) const PLAYER_COLUMN: &str = "galoo.player_column";
+/// The player column of a permanent table without a key, unless the statement or the setting says otherwise.
+const DEFAULT_PLAYER_COLUMN: &str = "player_id";
 /// The size in memory at which a table becomes large, and at which a statement stores the rows that it has collected.
 const BUFFER_BYTES: usize = 16 << 20;
 /// The number of rows with the same effect.
@@ -174,14 +176,24 @@ impl<'a> Writer<'a> {
 }
 
 impl Run<'_> {
-    /// Returns the name of a new table's player column, from the statement or else from the setting.
-    pub(super) fn player_column(&self, create: &Create) -> Result<Option<String>, SqlError> {
-        let setting = self.writer.settings().get(PLAYER_COLUMN);
-        let column = create.player_column.clone().or(setting).filter(|column| !column.is_empty());
-        if column.is_some() {
-            self.writer.large_table_node()?;
+    /// Returns the name of a new table's player column: from the statement, or else from the setting, or else the
+    /// default. An empty name means none.
+    pub(super) async fn player_column(&self, create: &Create, is_temp: bool) -> Result<Option<String>, SqlError> {
+        if let Some(column) = create.player_column.clone().or_else(|| self.writer.settings().get(PLAYER_COLUMN)) {
+            if !column.is_empty() {
+                self.writer.large_table_node()?;
+            }
+            return Ok(Some(column).filter(|column| !column.is_empty()));
         }
-        Ok(column)
+        if is_temp || self.writer.large_table_node().is_err() {
+            return Ok(None);
+        }
+
+        // This only plans the query, because the snapshot from which it runs must follow the opening of the part.
+        let (definition, _) = self.definition_of(&create.contents, false).await?;
+        let field = definition.schema.field_with_name(DEFAULT_PLAYER_COLUMN).ok();
+        let is_text = field.map(type_of).transpose()? == Some(Type::Text);
+        Ok((is_text && definition.constraints.keys.is_empty()).then(|| DEFAULT_PLAYER_COLUMN.to_owned()))
     }
 
     /// Opens the part of a table with a player column. It must precede the statement's query, so that the shards drop
@@ -308,7 +320,9 @@ impl Run<'_> {
 }
 
 fn keyed_player_table() -> SqlError {
-    unsupported("a primary key or unique constraint on a table with a player column")
+    unsupported("a primary key or unique constraint on a table with a player column").with_hint(
+        "create the table WITH (player_column = ''), or after SET galoo.player_column = ''; an erasure then leaves its rows",
+    )
 }
 
 impl Definition {

@@ -222,11 +222,8 @@ impl Write {
             }
             Operation::Forget(player_id) => {
                 let (shard, range) = cx.game.shards.find(Token::of(player_id));
-                let forget = ForgetPlayer {
-                    range: Some(range.into()),
-                    player_id: player_id.clone(),
-                    discards_late_events: false,
-                };
+                let forget =
+                    ForgetPlayer { range: Some(range.into()), player_id: player_id.clone(), ..Default::default() };
                 Request { shard, body: Body::ForgetPlayer(forget) }
             }
             Operation::Transact(writes) => {

@@ -164,17 +164,29 @@ fn violated_limit(definition: &Leaderboard, mutation: &Mutation, value: &Value) 
     (is_metadata && !fits_metadata(value)).then_some(("the metadata, so it must be a value", METADATA_BYTES_MAX))
 }
 
+/// Returns whether a mutation writes a number as a string into a score cell, where the leaderboard would ignore it.
+fn is_score_as_text(definition: &Leaderboard, mutation: &Mutation, value: &Value) -> bool {
+    let Some(Kind::String(text)) = &value.kind else { return false };
+    mutation.family == definition.family
+        && (definition.partition_by_qualifier || mutation.qualifier == definition.qualifier)
+        && text.trim().parse().is_ok_and(f64::is_finite)
+}
+
 impl ApplyBatch {
     /// Returns a rejection if a leaderboard cannot use one of `values`, which `mutations` write.
     pub(crate) fn check_leaderboard_cells(&self, mutations: &[Mutation], values: &[Value]) -> Option<Outcome> {
-        let definitions = self.leaderboards.boards.iter().map(|board| &board.definition);
-        for definition in definitions.filter(|definition| definition.is_partitioned() || definition.has_metadata()) {
+        for definition in self.leaderboards.boards.iter().map(|board| &board.definition) {
+            let has_limits = definition.is_partitioned() || definition.has_metadata();
             for (index, (mutation, value)) in (0_u32..).zip(mutations.iter().zip(values)) {
-                let Some((role, limit)) = violated_limit(definition, mutation, value) else { continue };
-                let detail = format!(
-                    "leaderboard {:?} uses {}:{} as {role} of at most {limit} bytes",
-                    definition.name, mutation.family, mutation.qualifier
-                );
+                let (role, limit) = match has_limits.then(|| violated_limit(definition, mutation, value)).flatten() {
+                    Some((role, limit)) => (format!("{role} of at most {limit} bytes"), limit),
+                    None if self.format >= 14 && is_score_as_text(definition, mutation, value) => {
+                        ("a score, so a number must not be written as a string".to_owned(), 0)
+                    }
+                    None => continue,
+                };
+                let Mutation { family, qualifier, .. } = mutation;
+                let detail = format!("leaderboard {:?} uses {family}:{qualifier} as {role}", definition.name);
                 let reason = Reason::CellConflict.into();
                 let rejection = Rejection { reason, index, limit: limit as u64, detail, ..Default::default() };
                 return Some(Outcome { result: Some(outcome::Result::Rejected(rejection)) });

@@ -173,7 +173,8 @@ impl Drift {
         let Some(view) = views.first() else { return Ok((rollup, drift)) };
         let mut next = None;
         if newest.properties().next().is_some() {
-            next = drift.retype(view, &rollup, &*catalog()?)?;
+            let catalog = catalog()?.with_unlisted(views, newest.properties().map(|(name, _)| name))?;
+            next = drift.retype(view, &rollup, &catalog)?;
         }
         if next.is_none() && drift.refusal.is_none() && rebuild::misses_deletions(views, newest.id)? {
             next = view.rollup(newest.id)?.as_ref().map(rebuild::next_version);
@@ -208,7 +209,7 @@ impl Drift {
                     let is_declared = entry.declared != ValueKind::Any;
                     self.misfits.extend(Misfit::of(&served, name).map(|misfit| (misfit, is_declared)));
                 }
-                None if !catalog.is_full() => self.missing.push(name.to_owned()),
+                None if !catalog.is_incomplete() => self.missing.push(name.to_owned()),
                 None => {}
             }
         }

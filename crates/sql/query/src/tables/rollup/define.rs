@@ -147,6 +147,8 @@ pub async fn plan(context: &SessionContext, new: &NewRollup) -> Result<Rollup, D
     }
     let provider = context.table_provider(scan.table_name.clone()).await?;
     let events = provider.downcast_ref::<EventsTable>().ok_or_else(|| unmaintainable("it must read events"))?;
+    let query = crate::dialect::syntax::query(select)?;
+    let events = &events.clone().with_unlisted(|| semantics::UsedColumns::of(&query, "events"))?;
     let translator = Translator { session: &session, events };
     let (event_types, predicates) = translator.filter(written.selection.as_ref()).await?;
     let mut columns = Vec::new();

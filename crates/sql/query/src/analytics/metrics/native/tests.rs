@@ -135,11 +135,8 @@ impl Game {
     }
 
     fn forget(&mut self, player: &str) {
-        let forget = ForgetPlayer {
-            range: Some(TokenRange::FULL.into()),
-            player_id: player.to_owned(),
-            discards_late_events: false,
-        };
+        let forget =
+            ForgetPlayer { range: Some(TokenRange::FULL.into()), player_id: player.to_owned(), ..Default::default() };
         self.world.apply(Body::ForgetPlayer(forget));
     }
 
