@@ -124,7 +124,7 @@ pub struct ImportArgs {
     #[arg(long, value_name = "NAME", conflicts_with = "type_field", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     event_type: Option<String>,
     /// Field that contains an event id; an event is skipped if any file or client stored the same id for the player
-    /// within the game's event id window (24h by default) [default: the id of a recognised export]
+    /// within the game's event id window (31d by default) [default: the id of a recognised export]
     #[arg(long)]
     id_field: Option<String>,
     /// Field that contains an anonymous or device id, which stands in for a missing player and becomes an alias of the

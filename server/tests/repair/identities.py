@@ -72,7 +72,7 @@ def tables(binary):
         )
         receipt = cluster.cli("forget", "--game", "g", "ann")["places"]
         listed = {entry["place"]: entry["incomplete"] for entry in receipt if entry["place"].startswith("table")}
-        erased = dict.fromkeys(["table contacts", "table everything", "table notes"], False)
+        erased = dict.fromkeys(["table contacts", "table everything", "table notes", "table numbered"], False)
         expect_equal(listed, erased | {"table unerased": True, "table unset": True}, "the tables in the receipt")
         session.check(
             ("SELECT * FROM contacts UNION ALL SELECT * FROM everything", [("bob", "bob")] * 2),

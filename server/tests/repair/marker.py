@@ -118,6 +118,12 @@ def write(cluster, session, api):
     cluster.cli("put", "--game", "g", "bob", f"friends:{PLAYER}", "--delete")
     cluster.cli("compact", "--game", "g")
 
+    # Her events go to a new shard, whereas the cells of `nicks` stay in the old one.
+    for shard in cluster.shards("g"):
+        if cluster.attempt("shard", "split", f"s{shard['shard']}", "--player", PLAYER).returncode == 0:
+            break
+    expect_equal(len(cluster.shards("g")), 3, "the shards")
+
 
 def shown(session):
     """Returns everything that SQL shows of the game."""

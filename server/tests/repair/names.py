@@ -33,6 +33,9 @@ def junk(binary):
             ("SELECT sum(price), max(speed) FROM events", [(6.5, 3)]),
             ("SELECT * FROM (SELECT speed FROM events WHERE speed = 3) AS fast", [(3,)]),
             ("SELECT absent FROM events", "42703"),
+            ("SELECT count(*) FROM events NATURAL JOIN (SELECT 3 AS speed) AS fast", "54011"),
+            ("INSERT INTO events (player_id, event_type, speed) VALUES ('cy', 'play', '0')", "INSERT 0 1"),
+            ("SELECT properties::text FROM events WHERE player_id = 'cy'", [('{"speed": 0}',)]),
             ("CREATE VIEW fast AS SELECT player_id FROM events WHERE speed > 2", "CREATE VIEW"),
             ("SELECT * FROM fast", [("bob",)]),
             (f"CREATE ROLLUP speeds AS SELECT {DAY}, sum(speed) AS total FROM events GROUP BY 1", "CREATE ROLLUP"),
@@ -48,7 +51,7 @@ def junk(binary):
         built_in = {"player_id", "event_time", "event_type", "seq", "ingest_time", "properties"}
         wait_until(lambda: set(listed(session)) == built_in | set(real), "the removal of the junk")
         expect_equal({name: listed(session)[name] for name in real}, real, "the types")
-        session.check(("SELECT count(item_0_0) FROM events", [(0,)]))
+        session.check(("SELECT count(item_0_0) FROM events", [(0,)]), ("SELECT count(*) FROM galoo.properties", [(3,)]))
 
 
 def cells(binary):

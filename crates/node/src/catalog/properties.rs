@@ -95,6 +95,8 @@ fn count(views: &[View], indexes: &[PropertyIndexStatus]) -> galoo_storage::Resu
     // A property that is declared or indexed but unused has no counts.
     let mut names: BTreeSet<&str> = counts.keys().map(String::as_str).collect();
     names.extend(catalog.iter().map(|(name, _)| name));
+    // The counts include hidden events, whose names may be those of an erased player.
+    names.retain(|name| catalog.get(name).map_or(catalog.is_incomplete(), |entry| !entry.is_dead));
     names.extend(indexes.iter().map(|index| index.property.as_str()));
     let status = |name: &str| {
         let of = counts.get(name).copied().unwrap_or_default();

@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures::{FutureExt, StreamExt};
-use galoo_proto::{GameId, Hlc, Keyspace, SegmentId, Seq, ShardId, Token, record};
+use galoo_proto::{GameId, Hlc, Keyspace, RollupId, SegmentId, Seq, ShardId, Token, record};
 use galoo_storage::{
     compaction::{
         ExpiryAction, MergeMode, RetiredFiles, choose_erasure, choose_expired, choose_merge, clean, commit_clean,
@@ -23,6 +23,7 @@ use galoo_storage::{
     },
     engine::Family,
     key,
+    rollup::Definition,
     segment::RetainFilter,
     view::{Source, View},
 };
@@ -86,7 +87,10 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
                 clean: None,
                 cold_copies: None,
                 has_deleted_entries: false,
-                removed_columns: (0, None),
+                removed_column_hlc: 0,
+                text_rollups: Vec::new(),
+                last_rollup: RollupId(0),
+                removed: None,
                 is_idle: false,
             });
             let node = &node;
@@ -161,9 +165,13 @@ struct ShardMergeState {
     cold_copies: Option<HashSet<Arc<str>>>,
     /// Erasure entries were deleted, and the compaction that removes them from the engine's files has not succeeded.
     has_deleted_entries: bool,
-    /// The HLC of the latest removal of column names. Until they have left the engine's files, also a snapshot mark from
-    /// after it.
-    removed_columns: (u64, Option<u64>),
+    /// The HLC of the latest removal of column names.
+    removed_column_hlc: u64,
+    /// The rollups that hold texts, among those with ids up to `last_rollup`.
+    text_rollups: Vec<RollupId>,
+    last_rollup: RollupId,
+    /// Until removed names have left the engine's files: a snapshot mark from after the removal, and the dropped rollups.
+    removed: Option<(u64, Vec<RollupId>)>,
     /// The shard needs no work until it changes.
     is_idle: bool,
 }
@@ -203,7 +211,7 @@ impl MergeContext<'_> {
             Err(error) if error.is_transient() => return Ok(None),
             view => view?,
         };
-        self.compact_removed_columns(view.state().removed_column_hlc, shard_state).await?;
+        self.compact_removed_names(&view, shard_state).await?;
         let from_ms = view.state().events_from_ms;
         let open = view.state().open.unwrap_or_default().id;
         let is_closed = |source: &&Source| !matches!(source, Source::Chunk(chunk) if chunk.id == open);
@@ -246,10 +254,8 @@ impl MergeContext<'_> {
         let is_quiescent = self.is_first && shard_state.since.elapsed() >= quiescent_after;
         let can_merge = view.sources()?.iter().filter(|source| source.rows() > 0).count() > 1;
         let merged = self.merge(view, is_quiescent).await?;
-        shard_state.is_idle = merged.is_none()
-            && hides_nothing
-            && (is_quiescent || !can_merge)
-            && shard_state.removed_columns.1.is_none();
+        shard_state.is_idle =
+            merged.is_none() && hides_nothing && (is_quiescent || !can_merge) && shard_state.removed.is_none();
         Ok(merged)
     }
 
@@ -348,22 +354,39 @@ impl MergeContext<'_> {
         if shard_state.has_deleted_entries {
             let engine = self.node.local.engine().clone();
             let keyspace = self.keyspace;
-            blocking(move || rewrite_names(engine.as_ref(), keyspace)).await??;
+            blocking(move || rewrite_names(engine.as_ref(), keyspace, &[])).await??;
             shard_state.has_deleted_entries = false;
         }
         Ok(())
     }
 
-    /// Compacts removed names of columns out of the engine's files, once no snapshot can see them.
-    async fn compact_removed_columns(&self, removed_hlc: u64, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
+    /// Compacts removed names of columns, and dropped rollups of texts, out of the engine's files, once no snapshot can
+    /// see them.
+    async fn compact_removed_names(&self, view: &View, shard_state: &mut ShardMergeState) -> anyhow::Result<()> {
         let engine = self.node.local.engine().clone();
-        if shard_state.removed_columns.1.is_some_and(|mark| !engine.has_snapshot_before(mark)) {
-            let keyspace = self.keyspace;
-            blocking(move || rewrite_names(engine.as_ref(), keyspace)).await??;
-            shard_state.removed_columns.1 = None;
+        if let Some((_, dropped)) = shard_state.removed.as_ref().filter(|(mark, _)| !engine.has_snapshot_before(*mark))
+        {
+            let (engine, keyspace, dropped) = (engine.clone(), self.keyspace, dropped.clone());
+            blocking(move || rewrite_names(engine.as_ref(), keyspace, &dropped)).await??;
+            shard_state.removed = None;
         }
-        if matches!(shard_state.removed_columns, (known_hlc, None) if known_hlc < removed_hlc) {
-            shard_state.removed_columns = (removed_hlc, Some(self.node.local.engine().snapshot_mark()));
+        if shard_state.removed.is_some() {
+            return Ok(());
+        }
+
+        let rollups = view.rollups()?;
+        let is_dropped = |id: &mut RollupId| rollups.iter().all(|rollup| rollup.id != id.0);
+        let dropped: Vec<_> = shard_state.text_rollups.extract_if(.., is_dropped).collect();
+        for rollup in rollups.iter().filter(|rollup| rollup.id > shard_state.last_rollup.0) {
+            if Definition::parse(rollup).is_ok_and(|definition| definition.holds_texts()) {
+                shard_state.text_rollups.push(RollupId(rollup.id));
+            }
+        }
+        shard_state.last_rollup =
+            rollups.iter().map(|rollup| RollupId(rollup.id)).fold(shard_state.last_rollup, Ord::max);
+        if shard_state.removed_column_hlc < view.state().removed_column_hlc || !dropped.is_empty() {
+            shard_state.removed_column_hlc = view.state().removed_column_hlc;
+            shard_state.removed = Some((engine.snapshot_mark(), dropped));
         }
         Ok(())
     }

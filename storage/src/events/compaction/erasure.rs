@@ -6,7 +6,7 @@
 
 use std::{collections::HashSet, ops::Range, sync::Arc};
 
-use galoo_proto::{Hlc, Keyspace, Token, record};
+use galoo_proto::{Hlc, Keyspace, RollupId, Token, record};
 
 use crate::{
     Result,
@@ -68,7 +68,7 @@ pub fn clean(view: &View) -> Result<Vec<String>> {
 }
 
 /// Compacts the engine ranges that may still hold deleted rows of the players returned by [`clean`]: player state,
-/// per-player rollup cells, the [kinds of rows](key::RowKind) that name players, and chunks that have become segments.
+/// per-player rollup cells, rollups of texts, the [kinds of rows](key::RowKind) that name players, and chunks that have become segments.
 ///
 /// The ranges use tokens and never player ids, because the engine logs the ranges that it compacts.
 pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Result<()> {
@@ -84,13 +84,21 @@ pub fn rewrite_rows(engine: &dyn Engine, view: &View, players: &[String]) -> Res
             ranges.extend((0..definition.tiers.len()).map(of_tier));
         }
     }
+    for definition in definitions.iter().filter(|definition| !definition.groups_by_player() && definition.holds_texts())
+    {
+        ranges.extend(key::rollup_contents(keyspace, definition.id).map(|range| (Family::Rollups, range)));
+    }
     ranges.extend(erased_ranges(view, &tokens)?.into_iter().map(|range| (Family::Producers, range)));
     ranges.push((Family::Chunks, key::keyspace_range(keyspace)));
     ranges.into_iter().try_for_each(|(family, range)| engine.compact(family, Some(&range.start..&range.end)))
 }
 
-/// Compacts deleted rows of the meta column family out of the engine's files, and their keys out of its manifest.
-pub fn rewrite_names(engine: &dyn Engine, keyspace: Keyspace) -> Result<()> {
+/// Compacts the cells of `dropped` rollups and the deleted rows of the meta column family out of the engine's files, and
+/// their keys out of its manifest.
+pub fn rewrite_names(engine: &dyn Engine, keyspace: Keyspace, dropped: &[RollupId]) -> Result<()> {
+    for rows in dropped.iter().flat_map(|rollup| key::rollup_contents(keyspace, *rollup)) {
+        engine.compact(Family::Rollups, Some(&rows.start..&rows.end))?;
+    }
     let rows = key::keyspace_range(keyspace);
     engine.compact(Family::Meta, Some(&rows.start..&rows.end))?;
 

@@ -38,6 +38,8 @@ pub struct CatalogEntry {
     pub declared: ValueKind,
     /// The column type: the declared type, or else the type that holds all values exactly.
     pub column_type: ColumnType,
+    /// Whether the property is undeclared, and recounts have found that no readable event has it any more.
+    pub is_dead: bool,
 }
 
 impl CatalogEntry {
@@ -91,7 +93,8 @@ impl MergedProperty {
             property.kinds = Profile::from_bits(property.kinds).or_live(self.live).bits();
         }
         let column_type = ColumnType::of_kind(declared).unwrap_or(Profile::from_bits(property.kinds).column_type());
-        CatalogEntry { property, declared, column_type }
+        let is_dead = declared == ValueKind::Any && !self.is_incomplete && self.live == Profile::default();
+        CatalogEntry { property, declared, column_type, is_dead }
     }
 }
 
@@ -212,7 +215,10 @@ impl Catalog {
         let mut catalog = self.clone();
         for (name, &column_type) in types {
             let property = self.get(name).map(|entry| entry.property).unwrap_or_default();
-            catalog.entries.insert(name.clone(), CatalogEntry { property, declared: column_type.kind(), column_type });
+            catalog.entries.insert(
+                name.clone(),
+                CatalogEntry { property, declared: column_type.kind(), column_type, is_dead: false },
+            );
         }
         catalog
     }

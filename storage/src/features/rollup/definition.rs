@@ -497,6 +497,16 @@ impl Definition {
         self.groups.iter().any(|group| group.operand == Operand::PlayerId)
     }
 
+    /// Returns whether the cells store texts of events other than their types, such as a nickname.
+    pub fn holds_texts(&self) -> bool {
+        let values = self.aggregates.iter().filter_map(|aggregate| match aggregate {
+            Aggregate::First(operand, _) | Aggregate::Last(operand, _) => Some(operand),
+            _ => None,
+        });
+        let mut stored = self.groups.iter().map(|group| &group.operand).chain(values);
+        stored.any(|operand| *operand != Operand::EventType && operand.column_type() == Some(ColumnType::Text))
+    }
+
     /// Returns the parts stored in the cell with the key `cell_key`.
     pub(crate) fn parts_at(&self, cell_key: &[u8]) -> &[Part] {
         if cell::is_sum(cell_key) { &[Part::Hash] } else { &self.parts }

@@ -16,9 +16,8 @@ use galoo_proto::{
 use galoo_storage::{
     changes::maintenance::trim_slack_ms,
     large_table,
-    properties::ColumnType,
     rollup::{
-        Aggregate, Definition, Operand,
+        Definition,
         definition::versions::RollupVersions,
         maintain::rebuild,
         read::{Parts, PlayerRows, Slice},
@@ -62,24 +61,16 @@ fn names_players(rollup: &Rollup) -> bool {
     Definition::parse(rollup).is_ok_and(|definition| definition.groups_by_player())
 }
 
-/// Returns whether a rollup stores texts of events other than their types, such as a nickname.
-fn holds_texts(rollup: &Rollup) -> bool {
-    let Ok(definition) = Definition::parse(rollup) else { return true };
-    let values = definition.aggregates.iter().filter_map(|aggregate| match aggregate {
-        Aggregate::First(operand, _) | Aggregate::Last(operand, _) => Some(operand),
-        _ => None,
-    });
-    let mut stored = definition.groups.iter().map(|group| &group.operand).chain(values);
-    stored.any(|operand| *operand != Operand::EventType && operand.column_type() == Some(ColumnType::Text))
-}
-
-/// Returns the entry of a table, unless it seems to hold no players.
-fn table_entry(table: &LookupTable) -> Option<ErasedPlace> {
+fn table_entry(table: &LookupTable) -> ErasedPlace {
     if table.parts.iter().any(|part| part.has_players) {
-        return Some(Holder::Table.entry(&table.name, "removed"));
+        Holder::Table.entry(&table.name, "removed")
+    } else if large_table::has_player_ids(table).unwrap_or(true) {
+        let reason = "not erased: it has a column player_id, but no player column; delete the player's rows from it";
+        Holder::Table.incomplete_entry(&table.name, reason)
+    } else {
+        let done = "not searched: it has no rows, or no player column";
+        ErasedPlace { clean: String::new(), ..Holder::Table.entry(&table.name, done) }
     }
-    let reason = "not erased: it has a column player_id, but no player column; delete the player's rows from it";
-    large_table::has_player_ids(table).unwrap_or(true).then(|| Holder::Table.incomplete_entry(&table.name, reason))
 }
 
 /// How far an erasure reaches into a rollup that subtracts or recomputes.
@@ -100,7 +91,7 @@ pub(super) fn read_reaches(views: &[View]) -> galoo_storage::Result<HashMap<Stri
     for RollupVersions { newest, .. } in RollupVersions::all(views)? {
         let reach = RollupReach {
             id: newest.id,
-            misses_erasures: rebuild::misses_erasures(views, newest.id)?,
+            misses_erasures: rebuild::is_due(views, newest.id)?,
             correctable_from_ms: rebuild::correctable_from(views, &newest),
         };
         reaches.insert(newest.name.clone(), reach);
@@ -114,7 +105,7 @@ fn rollup_entry(rollup: &Rollup, reaches: &Reaches) -> ErasedPlace {
     let incomplete = |reason: &str| Holder::Rollup.incomplete_entry(&rollup.name, reason);
     let planned = match rollup.erasure() {
         _ if names_players(rollup) => return entry("removed"),
-        Policy::Keep if holds_texts(rollup) => {
+        Policy::Keep if Definition::parse(rollup).ok().is_none_or(|definition| definition.holds_texts()) => {
             return incomplete(
                 "kept: it has erasure = 'keep', and its texts may name the player; drop it or recreate it",
             );
@@ -193,7 +184,7 @@ impl Receipt<'_> {
                     holder.entry("", format!("{done} {until_ms} (Unix ms)"))
                 }))
             }
-            Holder::Table => meta.lookup_tables(id).filter_map(|table| table_entry(table)).collect(),
+            Holder::Table => meta.lookup_tables(id).map(|table| table_entry(table)).collect(),
             Holder::Leaderboards => standard_if(meta.leaderboards(id).is_some()),
             Holder::Rollup => {
                 // Each version of a rollup by player has its own rows. Other rollups are listed once.

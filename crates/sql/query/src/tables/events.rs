@@ -20,6 +20,7 @@ use datafusion::{
 };
 use galoo_proto::{
     Keyspace, Seq, TokenRange,
+    limits::PROPERTIES_MAX,
     peer::{
         EventsColumn, EventsScan, PropertyLookup, ShardSeqs, Texts, events_column::Source as ColumnSource,
         table_scan::Table,
@@ -221,6 +222,9 @@ impl EventsTable {
             return Ok(self);
         }
         let used = used();
+        if self.layout.catalog.iter().count() as u64 >= PROPERTIES_MAX {
+            used.check_join("events")?;
+        }
         let names = used.names.iter().filter_map(|name| property_name(name));
         let catalog = self.layout.catalog.clone().with_unlisted(&self.views, names).map_err(external)?;
         if Arc::ptr_eq(&catalog, &self.layout.catalog) {
@@ -228,6 +232,11 @@ impl EventsTable {
         }
         let layout = Layout::of(Arc::unwrap_or_clone(catalog), self.layout.indexed.clone());
         Ok(Self { layout: Arc::new(layout), shown: None, ..self })
+    }
+
+    /// Returns a copy that also has the unlisted properties among the columns `names`.
+    pub fn with_columns(&self, names: &[String]) -> Result<Self> {
+        self.clone().with_unlisted(|| UsedColumns::named(names.iter().cloned(), true))
     }
 
     /// Returns the table as it would be if the properties had been declared with these types.

@@ -161,7 +161,11 @@ impl StateTable {
     /// Creates `players` or the table of a kind of entity, which is called `name` and has one row for each of `ids`.
     /// Its columns are those for the statement of [`table_for_statement`], or else the listed ones.
     pub fn rows(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize, name: &str, ids: Ids) -> Result<Self> {
-        let cells = columns::read(&views, &ids, &statement::used_columns(name), as_of.is_some()).map_err(external)?;
+        let used = statement::used_columns(name);
+        let cells = columns::read(&views, &ids, &used, as_of.is_some()).map_err(external)?;
+        if !cells.omitted_families.is_empty() {
+            used.check_join(name)?;
+        }
         let mut all = vec![column(PLAYER_ID, Source::PlayerId, ValueKind::String)];
         all.extend(cells.columns);
         let table = Self::new(views, as_of, partitions, true, all);
@@ -212,7 +216,7 @@ impl StateTable {
         if !self.by_player {
             return Ok(None);
         }
-        let used = UsedColumns { names: BTreeSet::from([name.to_owned()]), has_unnamed: false };
+        let used = UsedColumns::named([name.to_owned()], false);
         let cells = columns::read(&self.views, &self.ids, &used, self.as_of.is_some()).map_err(external)?;
         Ok(cells.columns.into_iter().find(|column| column.name == name))
     }

@@ -55,7 +55,7 @@ impl<'a> CopyIn<'a> {
         let mut loader = run.loader(table, names, "COPY FROM").await?;
         run.begin_load(&mut loader).await?;
         let has_named_header = options.has_header && names.is_empty() && matches!(loader.sink, Sink::Events(_));
-        let event_schema = if has_named_header { Some(run.event_schema().await?) } else { None };
+        let event_schema = if has_named_header { Some(run.event_schema(&[]).await?) } else { None };
         let sample = matches!(loader.sink, Sink::Events(_)).then(Default::default);
         Ok(Self {
             run,

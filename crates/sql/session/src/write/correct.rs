@@ -116,7 +116,8 @@ impl Run<'_> {
         let mut items: Vec<_> = KEY_COLUMNS.iter().map(|name| format!("{alias}.{name}")).collect();
         let mut columns = None;
         if !change.assignments.is_empty() {
-            let schema = self.event_schema().await?;
+            let names: Vec<String> = change.assignments.iter().map(|(name, _)| name.clone()).collect();
+            let schema = self.event_schema(&names).await?;
             let update = EventUpdate::new(change, &schema, runs, self.writer)?;
             items.extend(update.items.iter().enumerate().map(|(at, item)| format!("{item} AS \"galoo {at}\"")));
             columns = Some(update);

@@ -230,12 +230,16 @@ pub(super) fn kinds_of(schema: &Schema) -> Result<Vec<Type>, SqlError> {
 }
 
 impl Run<'_> {
-    /// Returns the columns that `events` has now.
-    pub(super) async fn event_schema(&self) -> Result<SchemaRef, SqlError> {
+    /// Returns the columns that `events` lists now, and its others among `names`.
+    pub(super) async fn event_schema(&self, names: &[String]) -> Result<SchemaRef, SqlError> {
         let backend = &self.writer.shared.backend;
         let game = &self.writer.identity.database;
         let context = backend.context(game, SessionRequest::default()).await?;
-        Ok(events::schema_of(context.table_provider(EVENTS).await?.as_ref()))
+        let table = context.table_provider(EVENTS).await?;
+        Ok(match table.downcast_ref::<galoo_query::EventsTable>() {
+            Some(events) => events::schema_of(&events.with_columns(names)?),
+            None => events::schema_of(table.as_ref()),
+        })
     }
 
     /// Resolves the target and the columns of a statement that adds rows.
@@ -244,7 +248,7 @@ impl Run<'_> {
             return Loader::of_table(handle, names);
         }
         let has_properties = names.iter().any(|name| !DEFAULT_COLUMNS.contains(&name.as_str()));
-        let schema = if has_properties { self.event_schema().await? } else { Arc::new(Schema::empty()) };
+        let schema = if has_properties { self.event_schema(names).await? } else { Arc::new(Schema::empty()) };
         let all = DEFAULT_COLUMNS.map(str::to_owned);
         let listed = if names.is_empty() { &all[..] } else { names };
         let columns = EventColumns::new(listed, &schema, false, self.writer)?;

@@ -12,7 +12,8 @@
 //! A [deletion](crate::deletion) needs the same after a split, and always in a format before 13. Until the new
 //! version exists, readers use a transient one ([`crate::rollup::definition::drift`]).
 //!
-//! After a split, so does a rollup that resolves [aliases](super::aliases).
+//! After a split, so does a rollup that resolves [aliases](super::aliases). One that groups by texts is rebuilt after an
+//! erasure although its debits make it right, because the cell and its debit would keep a text such as a nickname.
 //!
 //! The decision depends only on replicated state. It therefore survives restarts and snapshots, and also finds erasures
 //! that an older binary applied. A rebuild uses the commands of `ALTER ROLLUP`, which every release can apply.
@@ -65,6 +66,26 @@ fn is_missed(view: &View, rollup: &Rollup) -> bool {
     is_affected && view.erased().0 > since
 }
 
+/// Returns whether a shard may have debited the text of an erased player, or has missed a change altogether.
+fn needs_rebuild(view: &View, rollup: &Rollup) -> bool {
+    let has_inherited_events = rollup.split.is_some_and(|scope| scope.from_seq > 1);
+    let keeps_texts = has_inherited_events
+        && rollup.erasure() != Erasure::Keep
+        && view.erased().0 > rollup.defined_hlc
+        && Definition::parse(rollup).is_ok_and(|definition| definition.holds_texts());
+    keeps_texts || is_missed(view, rollup)
+}
+
+/// Returns whether a rollup version is [`due`] in one of `views`, or has been before it was replaced.
+pub fn is_due(views: &[View], rollup: RollupId) -> Result<bool> {
+    for view in views {
+        if view.rollup(rollup)?.is_some_and(|rollup| needs_rebuild(view, &rollup)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns whether a rollup version may count removed events despite the corrections that a reader makes, or awaits
 /// the rebuild that resolves its aliases.
 pub fn misses_deletions(views: &[View], rollup: RollupId) -> Result<bool> {
@@ -95,7 +116,7 @@ pub fn due(view: &View) -> Result<Vec<RollupId>> {
         return Ok(Vec::new());
     }
     let rollups = view.rollups()?;
-    let is_due = |rollup: &&Rollup| is_missed(view, rollup) && !rollup.is_replaced(rollups.iter());
+    let is_due = |rollup: &&Rollup| needs_rebuild(view, rollup) && !rollup.is_replaced(rollups.iter());
     Ok(rollups.iter().filter(is_due).map(|rollup| RollupId(rollup.id)).collect())
 }
 

@@ -48,7 +48,7 @@ pub fn table_for_statement<'a>(
 
 /// Returns the columns that `table` needs in the current lookup. Without a statement, it needs the listed ones.
 pub(crate) fn used_columns(table: &str) -> UsedColumns {
-    let listed = || UsedColumns { has_unnamed: true, ..UsedColumns::default() };
+    let listed = || UsedColumns::named([], true);
     let of_lookup = |lookup: &Lookup| match lookup.statement.as_ref() {
         Statement::Statement(statement) => UsedColumns::of(statement, table),
         _ => listed(),

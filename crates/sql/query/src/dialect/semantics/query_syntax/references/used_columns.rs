@@ -2,9 +2,13 @@
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
-use datafusion::sql::sqlparser::ast::{
-    Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, Statement, TableFactor, Visitor,
+use datafusion::{
+    error::Result,
+    sql::sqlparser::ast::{
+        Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, Statement, TableFactor, Visitor,
+    },
 };
+use galoo_pgtypes::sqlstate;
 
 use super::{References, tree};
 use crate::visit::visit_tree;
@@ -16,6 +20,7 @@ pub(crate) struct UsedColumns {
     pub(crate) names: BTreeSet<String>,
     /// Whether the statement also uses columns without naming them, as `SELECT *` and `DESCRIBE` do.
     pub(crate) has_unnamed: bool,
+    has_natural_join: bool,
 }
 
 impl UsedColumns {
@@ -26,7 +31,25 @@ impl UsedColumns {
         let has_unnamed = matches!(statement, Statement::ExplainTable { .. })
             || references.needs_all_names(table)
             || visit_tree(statement, &mut UnnamedUse { table, aliases }).is_break();
-        Self { names: references.counts.into_keys().collect(), has_unnamed }
+        Self {
+            names: references.counts.into_keys().collect(),
+            has_unnamed,
+            has_natural_join: references.has_natural_join,
+        }
+    }
+
+    /// Returns the use of the listed columns and of `names`, or of only `names`.
+    pub(crate) fn named(names: impl IntoIterator<Item = String>, has_unnamed: bool) -> Self {
+        Self { names: names.into_iter().collect(), has_unnamed, has_natural_join: false }
+    }
+
+    /// Fails if the statement would silently join on too few columns, because `table` does not list all.
+    pub(crate) fn check_join(&self, table: &str) -> Result<()> {
+        if !self.has_natural_join {
+            return Ok(());
+        }
+        let message = format!("{table} has too many columns for a NATURAL JOIN; name the columns with USING");
+        Err(crate::semantics::failure(sqlstate::TOO_MANY_COLUMNS, message))
     }
 }
 
