@@ -35,7 +35,7 @@ def junk(binary):
             ("SELECT absent FROM events", "42703"),
             ("SELECT count(*) FROM events NATURAL JOIN (SELECT 3 AS speed) AS fast", "54011"),
             ("INSERT INTO events (player_id, event_type, speed) VALUES ('cy', 'play', '0')", "INSERT 0 1"),
-            ("SELECT properties::text FROM events WHERE player_id = 'cy'", [('{"speed": 0}',)]),
+            ("SELECT properties::text FROM events WHERE player_id = 'cy'", [('{"speed":0}',)]),
             ("CREATE VIEW fast AS SELECT player_id FROM events WHERE speed > 2", "CREATE VIEW"),
             ("SELECT * FROM fast", [("bob",)]),
             (f"CREATE ROLLUP speeds AS SELECT {DAY}, sum(speed) AS total FROM events GROUP BY 1", "CREATE ROLLUP"),
