@@ -4,7 +4,6 @@ It reads EXPORTS_DIR/DAY.ndjson and writes REPORTS_DIR/DAY.csv. The workers need
 `galoo` on PATH or in GALOO_BIN. Both tasks are idempotent, so retries and backfills are safe.
 """
 
-import json
 import os
 import subprocess
 import sys
@@ -32,10 +31,8 @@ def import_events() -> str:
     day = f"{get_current_context()['data_interval_start']:%Y-%m-%d}"
     path = f"{os.environ['EXPORTS_DIR']}/{day}.ndjson"
     rejected = f"{os.environ['REPORTS_DIR']}/{day}.rejected.ndjson"
-    result = json.loads(galoo("import", path, "--source", f"daily-{day}", "--rejected", rejected, "--json"))
-    # Invalid lines do not fail the command, but a report without them would be wrong.
-    if result["bad_lines"]:
-        raise ValueError(f"{path} has {result['bad_lines']} invalid lines: see {rejected}")
+    # An invalid line fails the command, and with it the task.
+    galoo("import", path, "--source", f"daily-{day}", "--rejected", rejected)
     return day
 
 

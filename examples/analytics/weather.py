@@ -51,8 +51,6 @@ def import_orders(shop: psycopg.Connection, node: Node, game: galoo.Game) -> tup
         return 0, 0
     # Galoo stores each line of a named source once.
     result = json.loads(node.galoo("import", "--game", GAME, "--source", f"orders-{batch}", "-", stdin=lines))
-    if result["bad_lines"]:
-        raise ValueError(f"batch {batch} has invalid orders: {result}")
     game.sql("UPDATE import_progress SET batch = $1", [batch])
     return result["events_stored"], result["duplicates"]
 

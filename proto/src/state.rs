@@ -3,7 +3,7 @@
 use crate::{
     changes::RETENTION_MS_DEFAULT,
     data::GetRequest,
-    value::{Cell, FamilyDefinition, Value, value::Kind},
+    value::{Cell, FamilyDefinition, Mutation, PutResult, Value, ValueKind, value::Kind},
 };
 
 /// 2^53. From here on, a float may be the rounded form of several integers.
@@ -14,7 +14,46 @@ pub fn exact_integer(float: f64) -> Option<i64> {
     (float.fract() == 0.0 && float.abs() < EXACT_FLOAT_END).then_some(float as i64)
 }
 
+impl Mutation {
+    /// Returns whether the mutation has a condition of its own, so that its response is a [`PutResult`].
+    pub fn is_conditional(&self) -> bool {
+        self.if_absent || self.unless_erased
+    }
+}
+
+impl From<PutResult> for Value {
+    fn from(result: PutResult) -> Self {
+        Self { kind: Some(Kind::Int(i32::from(result).into())) }
+    }
+}
+
 impl Value {
+    /// Parses text as a value of `kind`. Bytes are hexadecimal digits, optionally after `\x` or `0x`.
+    ///
+    /// Returns `None` if the text is not of that kind, and for [`ValueKind::Any`].
+    pub fn parse_as(text: &str, kind: ValueKind) -> Option<Self> {
+        let kind = match kind {
+            ValueKind::Any => return None,
+            ValueKind::Bool => Kind::Bool(text.trim().parse().ok()?),
+            ValueKind::Int => Kind::Int(text.parse().ok()?),
+            ValueKind::Float => Kind::Float(text.parse().ok()?),
+            ValueKind::String => Kind::String(text.to_owned()),
+            ValueKind::Bytes => {
+                Kind::Bytes(hex::decode(text.strip_prefix("\\x").or(text.strip_prefix("0x")).unwrap_or(text)).ok()?)
+            }
+            ValueKind::Json => {
+                serde_json::from_str::<serde_json::Value>(text).ok()?;
+                Kind::Json(text.to_owned())
+            }
+        };
+        Some(Self { kind: Some(kind) })
+    }
+
+    /// Reads the response to a [conditional](Mutation::is_conditional) put.
+    pub fn as_put_result(&self) -> Option<PutResult> {
+        PutResult::try_from(i32::try_from(self.as_integer()?).ok()?).ok()
+    }
+
     /// Returns the value of an integer, or of a float that is an [`exact_integer`].
     pub fn as_integer(&self) -> Option<i64> {
         match self.kind {

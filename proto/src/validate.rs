@@ -410,6 +410,10 @@ pub fn mutation(mutation: &value::Mutation) -> Result<(), Invalid> {
     let is_misplaced = |summand: &f64| !summand.is_finite() || !matches!(mutation.change, Some(Change::Put(_)));
     let summand = mutation.summand.filter(is_misplaced).map(|summand| summand.to_string());
     only_with(summand, "mutations.summand", "a finite number, and only with put")?;
+    if !matches!(mutation.change, Some(Change::Put(_))) {
+        let given = mutation.is_conditional().then(|| "true".to_owned());
+        only_with(given, "mutations.if_absent or unless_erased", "no value without put")?;
+    }
     if mutation.floor.is_none() && mutation.ceiling.is_none() {
         only_with(mutation.clamp.then(|| "true".to_owned()), "mutations.clamp", "no value without floor or ceiling")?;
     }

@@ -24,6 +24,7 @@ PLAYERS, ROUNDS = 1_000_000, 3
 GAME = "bulk"
 COLUMNS = "player_id text, gold bigint, level bigint, name text, rating double precision, region text"
 CELLS = ", ".join(f'"profile:{name}"' for name in ("gold", "level", "name", "rating", "region"))
+UPDATING = ("--on-conflict", "update")
 UPDATE = "UPDATE players SET gold = gold + 100 WHERE true"
 LOAD, CHANGE, BOTH = "load", "update", "both"
 
@@ -67,7 +68,7 @@ def in_galoo(tools: Tools, uses_sql: bool, tables: Path) -> tuple[Seconds, str]:
             seconds = timed(partial(sql, *copy, *insert), partial(sql, *job("change", UPDATE)))
         else:
             load = partial(ask, tools, [server], "import", "--state", "--game", GAME, "--family", "profile")
-            seconds = timed(partial(load, f"{tables}/players.csv"), partial(load, f"{tables}/gold.csv"))
+            seconds = timed(partial(load, f"{tables}/players.csv"), partial(load, *UPDATING, f"{tables}/gold.csv"))
         return seconds, sql("SELECT sum(gold) FROM players")
 
 

@@ -278,6 +278,17 @@ impl Write {
         self.modify("clamp must follow an increment", |mutation| mutation.clamp = true)
     }
 
+    /// Skips the preceding put if its cell exists. Its value in the result is then a
+    /// [`PutResult`](galoo_proto::value::PutResult) as an integer.
+    pub fn if_absent(&mut self) -> &mut Self {
+        self.modify("if_absent must follow a put", |mutation| mutation.if_absent = true)
+    }
+
+    /// Like [`Self::if_absent`], but skips the put if the player has ever been erased.
+    pub fn unless_erased(&mut self) -> &mut Self {
+        self.modify("unless_erased must follow a put", |mutation| mutation.unless_erased = true)
+    }
+
     /// Keeps only this many of the newest elements after the preceding append. 0 keeps all.
     pub fn keep(&mut self, elements_max: u32) -> &mut Self {
         match self.write.mutations.last_mut().and_then(|mutation| mutation.change.as_mut()) {

@@ -319,31 +319,16 @@ pub struct PutArgs {
 
 /// Parses a command-line value as `kind`, the declared kind of its family.
 fn parse_value(text: &str, kind: ValueKind) -> Result<Value, Failure> {
-    let json = || serde_json::from_str::<serde_json::Value>(text).ok();
-    let parsed = match kind {
+    let name = match kind {
         ValueKind::Any => {
             return doubts::about_value(text)
                 .map_or_else(|| Ok(guessed_value(text)), |doubt| Err(Failure::Refused(doubt)));
         }
-        ValueKind::Bool => json().and_then(|value| value.as_bool()).map(Kind::Bool),
-        ValueKind::Int => text.parse().ok().map(Kind::Int),
-        ValueKind::Float => text.parse().ok().map(Kind::Float),
-        ValueKind::String => Some(Kind::String(text.to_owned())),
-        ValueKind::Bytes => bytes_of_hex(text).map(Kind::Bytes),
-        ValueKind::Json => json().map(|_| Kind::Json(text.to_owned())),
-    };
-    let kind = match kind {
         ValueKind::Bytes => "bytes (as hexadecimal digits)".to_owned(),
         kind => kind.as_str_name().to_lowercase(),
     };
-    let wrong_kind = || Failure::Refused(format!("value is {text:?}, but its family is declared as {kind}"));
-    parsed.map(|kind| Value { kind: Some(kind) }).ok_or_else(wrong_kind)
-}
-
-fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
-    let digits = digits.filter(|digits| digits.len().is_multiple_of(2))?;
-    digits.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok()).collect()
+    let wrong_kind = || Failure::Refused(format!("value is {text:?}, but its family is declared as {name}"));
+    Value::parse_as(text, kind).ok_or_else(wrong_kind)
 }
 
 /// Parses a value of unknown kind: as JSON if possible, otherwise as a string.

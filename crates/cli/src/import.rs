@@ -1,7 +1,7 @@
 //! `galoo import`: loads files exactly once, even if the import is repeated.
 //!
 //! A file is read in runs of consecutive lines, and each run is sent as one batch. The producer id comes from
-//! `--source`, or else from the file's base name and first MiB, so a renamed file is imported again. The batch number
+//! `--source`, or else from the base name and first MiB that the file had at its first import. The batch number
 //! is the run's index. A repeated import therefore stores only what is missing, whether the first one was killed or the
 //! file has since been appended to or repaired. It fails if imported lines have changed.
 //!
@@ -25,7 +25,7 @@ use galoo_client::Client;
 use galoo_import::{
     dead_letter::{DeadLetters, default_path},
     detect::MappingOptions,
-    format::{DecimalMark, Delimiter, Format, FormatOptions, TextEncoding},
+    format::{DecimalMark, Delimiter, Format, FormatOptions, Store, TextEncoding},
     input::{Input, InputError},
     mapper::{Batch, Mapper},
     plan::PlanOptions,
@@ -42,6 +42,7 @@ use self::{
     history::{History, RECORDED_TOGETHER_MAX, Start},
     report::{Imported, Report},
     sender::Sender,
+    state::StateArgs,
 };
 use super::{
     Connection, Failure,
@@ -66,26 +67,19 @@ pub struct ImportArgs {
     /// With `--undo`, remove the aliases that the import created, unless they have other events; this is the default
     #[arg(long, requires = "undo")]
     remove_aliases: bool,
-    /// Import player state instead of events: the output of `galoo export --state`, or a table with a row per player
+    /// Import player state instead of events: the output of `galoo export --state`, or a table with rows of players
     #[arg(long, conflicts_with_all = EVENT_OPTIONS)]
     state: bool,
-    /// With --state, the family of a table's columns that are not named FAMILY:QUALIFIER
-    #[arg(long, value_name = "NAME", requires = "state")]
-    family: Option<String>,
-    /// With --state, leave the scores of daily, weekly, monthly and seasonal leaderboards unchanged
-    #[arg(long, requires = "state")]
-    skip_periodic_leaderboards: bool,
-    /// With --state, count the values in leaderboards as results of play in the current period
-    #[arg(long, requires = "state")]
-    count_as_play: bool,
-    /// Product that exported the input: posthog, mixpanel, amplitude, segment, ga4, firebase, unity, playfab,
-    /// gameanalytics, aws, snowplow, galoo, none or auto
+    #[command(flatten)]
+    table: StateArgs,
+    /// Product or database that exported the input: posthog, mixpanel, amplitude, segment, ga4, firebase, unity,
+    /// playfab, gameanalytics, aws, snowplow, galoo, dynamodb, mongodb, cassandra, none or auto
     #[arg(long, default_value = "auto", value_name = "NAME")]
-    from: VendorOption,
+    from: Origin,
     /// Format of the input: ndjson, json, csv, tsv or parquet [default: detected]
     #[arg(long)]
     format: Option<Format>,
-    /// Text encoding, such as utf-16le, windows-1252 or shift_jis [default: detected]
+    /// Text encoding, such as utf-16le, windows-1252 or shift_jis [default: that of a byte order mark, or else UTF-8]
     #[arg(long)]
     encoding: Option<TextEncoding>,
     /// Character that separates the cells of a CSV file, or `tab` [default: detected]
@@ -141,10 +135,27 @@ pub struct ImportArgs {
     connection: Connection,
 }
 
+/// A value of `--from`. The name `firebase` is both a product and a database.
+#[derive(Clone, Copy, Default)]
+struct Origin {
+    vendor: VendorOption,
+    store: Store,
+}
+
+impl std::str::FromStr for Origin {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text.parse::<VendorOption>(), text.parse::<Store>()) {
+            (Err(error), Err(_)) => Err(format!("{error}, or one of the databases dynamodb, mongodb and cassandra")),
+            (vendor, store) => Ok(Self { vendor: vendor.unwrap_or_default(), store: store.unwrap_or_default() }),
+        }
+    }
+}
+
 /// The options that have no meaning for player state.
-const EVENT_OPTIONS: [&str; 11] = [
+const EVENT_OPTIONS: [&str; 10] = [
     "undo",
-    "from",
     "time_field",
     "time_unit",
     "time_format",
@@ -225,10 +236,8 @@ impl ImportArgs {
             undo: false,
             remove_aliases: false,
             state: false,
-            family: None,
-            skip_periodic_leaderboards: false,
-            count_as_play: false,
-            from: VendorOption::default(),
+            table: StateArgs::default(),
+            from: Origin::default(),
             format: None,
             encoding: None,
             delimiter: None,
@@ -263,18 +272,22 @@ impl ImportArgs {
             type_field: self.type_field.clone(),
             id_field: self.id_field.clone(),
         };
-        let Self { format, encoding, delimiter, decimal, .. } = *self;
         let plan = PlanOptions {
             fields,
             time_format: self.time_format.clone(),
             time_zone: self.time_zone,
-            vendor: self.from,
+            vendor: self.from.vendor,
             event_type: self.event_type.clone(),
             anonymous_id_field: self.anonymous_id_field.clone(),
             no_aliases: self.no_aliases,
             ..PlanOptions::default()
         };
-        Input::open(file, self.source.as_deref(), FormatOptions { format, encoding, delimiter, decimal }, &plan)
+        Input::open(file, self.source.as_deref(), self.format_options(), &plan)
+    }
+
+    fn format_options(&self) -> FormatOptions {
+        let Self { format, encoding, delimiter, decimal, from: Origin { store, .. }, .. } = *self;
+        FormatOptions { format, encoding, delimiter, decimal, store }
     }
 
     /// Prepares the dead-letter file, which by default is named after `name`.

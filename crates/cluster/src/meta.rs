@@ -352,6 +352,7 @@ impl MetaState {
             Some(Body::DropTopic(drop)) => self.drop_topic(&drop.name),
             Some(Body::SetBroker(broker)) => self.set_broker(broker),
             Some(Body::CreatePipe(pipe)) => self.create_pipe(pipe, Hlc(command.hlc)),
+            Some(Body::AlterPipe(pipe)) => self.alter_pipe(pipe),
             Some(Body::SetPipePaused(set)) => self.set_pipe_paused(&set, Hlc(command.hlc)),
             Some(Body::DropPipe(drop)) => self.drop_pipe(&drop),
             Some(Body::UpdateNode(update)) => self.update_node(&update.node.unwrap_or_default()),

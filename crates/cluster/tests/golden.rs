@@ -157,7 +157,13 @@ fn commands() -> Vec<Vec<u8>> {
         })
     };
     let mapping = vec![pipes::MappingOption { name: "player".into(), value: "Host".into() }];
-    let source = pipes::Source { topic: "events".into(), mapping, from_end: true, start_offsets: vec![1, 0, 2] };
+    let source = pipes::Source {
+        topic: "events".into(),
+        mapping,
+        from_end: true,
+        start_offsets: vec![1, 0, 2],
+        detects_fields: false,
+    };
     let webhook = pipes::Webhook {
         url: "https://a.example/".into(),
         secret: "s".into(),
@@ -181,7 +187,7 @@ fn commands() -> Vec<Vec<u8>> {
         webhook: Some(webhook),
         ..Default::default()
     };
-    let files = pipes::Files { location: "out".into(), format: 1, flush_bytes: 7, flush_ms: 8 };
+    let files = pipes::Files { location: "out".into(), format: 1, flush_bytes: 7, flush_ms: 8, gzip: false };
     let sink = pipes::Sink {
         changes: None,
         filter: Some(galoo_proto::data::EventFilter { event_types: vec!["buy".into()], ..Default::default() }),

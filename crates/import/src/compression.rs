@@ -154,6 +154,17 @@ impl Decoded {
     }
 }
 
+/// Decompresses a message. Returns `None` if it is plain or corrupt, and one byte too many if it exceeds `bytes_max`.
+pub(crate) fn decompress(message: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+    if Compression::of(message) == Compression::Plain {
+        return None;
+    }
+    let decoded = Decoded::new(Box::new(io::Cursor::new(message.to_vec()))).ok()?;
+    let mut text = Vec::new();
+    decoded.reader.take(bytes_max as u64 + 1).read_to_end(&mut text).ok()?;
+    Some(text)
+}
+
 /// Reads once, retrying if the read is interrupted.
 fn read_some(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     loop {

@@ -49,7 +49,6 @@ const PLAYER_NAMES: &[&str] = &[
     "user.id",
     "account.id",
     "actor.id",
-    "name",
     "username",
 ];
 

@@ -43,8 +43,6 @@ fn the_first_matching_default_field_name_wins() {
         // Seconds into a match are not a plausible timestamp.
         (r#"{"time":35,"timestamp":1280526899.25,"type":"x","player":"q"}"#, ("player", "timestamp", "s", "type")),
         (r#"{"ts":"1280526899000","type":"x","player":{"id":"q"}}"#, ("player.id", "ts", "ms", "type")),
-        // A field is used for only one role.
-        (r#"{"at":1280526899,"name":"n","action":"x"}"#, ("name", "at", "s", "action")),
         // An empty id is invalid.
         (r#"{"player_id":"","user_id":"u","at":1280526899,"name":"x"}"#, ("user_id", "at", "s", "name")),
         // The suffix takes precedence over the magnitude.
@@ -97,11 +95,11 @@ fn appended_lines_do_not_change_the_detected_fields() {
 #[test]
 fn options_come_first_and_their_fields_are_not_used_twice() {
     let line: &[u8] =
-        br#"{"player_id":"a","hero":{"id":"h"},"ts":1280526899,"t2":1280526899000,"type":"x","name":"n"}"#;
+        br#"{"player_id":"a","hero":{"id":"h"},"ts":1280526899,"t2":1280526899000,"type":"x","username":"n"}"#;
     let found = detect(options(Some("hero.id"), Some("t2"), "auto", Some("player_id")), [line]).unwrap();
     assert_eq!(found.fields.to_string(), r#"player="hero.id" time="t2" unit=ms type="player_id""#);
     let found = detect(options(None, None, "auto", Some("player_id")), [line]).unwrap();
-    assert_eq!(found.fields.player, "name");
+    assert_eq!(found.fields.player, "username");
     let found = detect(options(None, None, "ms", None), [line]).unwrap();
     assert_eq!((found.fields.time.as_str(), found.fields.time_unit), ("ts", TimeUnit::Milliseconds));
     // No sample is needed if every field is specified.

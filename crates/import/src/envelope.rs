@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use crate::{
     fields::FieldPath,
     json::{Kind, Members, Value},
-    mapping::{PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX},
+    mapping::{self, PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX},
 };
 
 /// The members of a GA4 parameter's value, of which one is set, and whether that one is a number.
@@ -125,4 +125,20 @@ pub(crate) fn copy_keys(
     }
     extension.text.push('}');
     extension.omitted
+}
+
+/// Returns the id and the original properties of an event that a sink has delivered, or `None` for any other line.
+pub(crate) fn of_sink(line: &str, members: &Members) -> Option<(String, String)> {
+    const FIELDS: [&str; 7] = ["ingest_time", "id", "game", "player_id", "event_time", "event_type", "properties"];
+    let field = |name| members.position(line, name).map(|index| members.list()[index].value(line));
+
+    // The directory of a sink's file adds `date`. Any other field would be lost.
+    let is_delivered = FIELDS.iter().all(|name| field(name).is_some())
+        && members.list().len() == FIELDS.len() + usize::from(field("date").is_some());
+    let value = is_delivered.then(|| field("properties"))??;
+    let text = value.string().unwrap_or(value.text.into());
+    let mut properties = Members::default();
+    properties.read(&text).ok()?;
+    let id = field("id")?.string().filter(|id| id.len() <= mapping::EVENT_ID_BYTES_MAX)?;
+    Some((id.into_owned(), mapping::properties(&text, &properties, [None; 3]).ok()?))
 }

@@ -1,4 +1,7 @@
-//! Detects an input's format and encoding from its first MiB, never from its name, and reads its records as JSON.
+//! Detects an input's format from its first MiB, never from its name, and reads its records as JSON.
+//!
+//! Events and player state share these readers. The [`Purpose`] decides only what a file leaves open: which row is the
+//! header, which array holds the records, and whether text is tidied.
 //!
 //! An input in which the basic rules find events is always read as NDJSON, because an earlier import may have stored
 //! those lines. This includes a JSON array with one element per line.
@@ -10,13 +13,21 @@ mod header;
 mod parquet;
 mod quotes;
 pub(crate) mod snowplow;
+mod stores;
+mod wrapper;
 
-use std::{borrow::Cow, io::Read, str::FromStr};
+use std::{io::Read, str::FromStr};
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
+use galoo_proto::limits::CELL_BYTES_MAX;
 
-pub use self::cells::{Cell, Column, DecimalMark, trimmed};
+use self::wrapper::Wrapper;
+pub use self::{
+    cells::{Cell, Column, DecimalMark, trimmed},
+    stores::Store,
+};
+pub(crate) use self::{csv::is_total, document::KEY_FIELD, header::INDEX_FIELD};
 use crate::{
     detect::{SAMPLE_LINES_MAX, detect},
     identity::PREFIX_BYTES_MAX,
@@ -24,7 +35,8 @@ use crate::{
     plan::{Plan, PlanOptions},
     repair,
     runs::Records,
-    source::{Source, SourceError},
+    source::{LINE_BYTES_MAX, Source, SourceError},
+    state::StateOptions,
 };
 
 /// The formats that are recognized only to explain the fix: an offset, the bytes there, and the message.
@@ -129,29 +141,26 @@ pub struct FormatOptions {
     pub delimiter: Option<Delimiter>,
     /// `--decimal`.
     pub decimal: Option<DecimalMark>,
+    /// `--from`, if it names a database.
+    pub store: Store,
 }
 
-/// Decodes records as UTF-8, or as Windows-1252 where that is allowed and UTF-8 fails.
-struct Decoder {
-    allows_fallback: bool,
-    used_fallback: bool,
+/// What an input is read as.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose<'a> {
+    Events(&'a PlanOptions),
+    /// Names and text stay as they are, and every cell of a CSV file is a string or null.
+    State(&'a StateOptions),
 }
 
-impl Decoder {
-    fn new(allows_fallback: bool) -> Self {
-        Self { allows_fallback, used_fallback: false }
+impl Purpose<'_> {
+    fn is_state(self) -> bool {
+        matches!(self, Self::State(_))
     }
 
-    fn decode<'a>(&mut self, bytes: &'a [u8]) -> Option<Cow<'a, str>> {
-        std::str::from_utf8(bytes).ok().map(Cow::Borrowed).or_else(|| {
-            self.used_fallback |= self.allows_fallback;
-            self.allows_fallback.then(|| WINDOWS_1252.decode_without_bom_handling(bytes).0)
-        })
-    }
-
-    fn warning(&self) -> Option<String> {
-        let text = "the input is not UTF-8 and was read as Windows-1252; specify --encoding if it has another encoding";
-        self.used_fallback.then(|| text.to_owned())
+    /// Returns the maximum length of a record as JSON. An escape takes up to six bytes for one byte of a cell.
+    fn record_bytes_max(self) -> usize {
+        if self.is_state() { 7 * CELL_BYTES_MAX } else { LINE_BYTES_MAX }
     }
 }
 
@@ -160,78 +169,107 @@ pub(crate) struct Opened {
     pub(crate) format: Format,
     /// Whether the records are the input's own lines, as the basic rules read them.
     pub(crate) is_verbatim: bool,
+    /// The separator of a CSV file.
+    pub(crate) delimiter: Option<u8>,
+    /// Where the records were found, for the user. Empty if that is obvious.
+    pub(crate) layout: String,
     pub(crate) records: Box<dyn Records>,
 }
 
-/// Detects the format of `source` and creates its reader.
-pub(crate) fn open(source: Source, options: FormatOptions, plan: &PlanOptions) -> Result<Opened, SourceError> {
-    let (name, prefix) = (source.name().to_owned(), source.prefix());
-    let refuse = |problem: String| SourceError::Format { name: name.clone(), problem };
-    if options.format.map_or(prefix.starts_with(b"PAR1"), |format| format == Format::Parquet) {
-        let records = Box::new(parquet::Rows::open(source)?);
-        return Ok(Opened { format: Format::Parquet, is_verbatim: false, records });
-    }
-    let encoding = options.encoding.map(|given| given.0).or_else(|| utf16(&prefix)).unwrap_or(UTF_8);
-    let (text, _) = encoding.decode_with_bom_removal(&prefix);
-    let is_whole = prefix.len() < PREFIX_BYTES_MAX;
-    let lines: Vec<&[u8]> =
-        text.lines().filter(|line| !line.trim().is_empty()).take(SAMPLE_LINES_MAX).map(str::as_bytes).collect();
-
-    let has_objects = || {
-        lines
-            .iter()
-            .filter_map(|line| std::str::from_utf8(line).ok())
-            .any(|line| repair::read(line, &mut Members::default()).is_ok())
-    };
-    let has_events =
-        || detect(plan.fields.clone(), lines.iter().copied()).is_ok() || Plan::new(plan, &lines, false).is_ok();
-    let format = match options.format {
-        Some(format) => format,
-        None if lines.is_empty() || (has_objects() && has_events()) => Format::Ndjson,
-        None => {
-            if let Some(problem) = unsupported(&prefix, &text) {
-                return Err(refuse(problem.to_owned()));
-            }
-            match document::is_document(&text, plan) {
-                Some(true) => Format::Json,
-                Some(false) => Format::Ndjson,
-                None if has_objects() => Format::Ndjson,
-                None => Format::Csv,
-            }
-        }
-    };
-    if format == Format::Ndjson && encoding == UTF_8 {
-        return Ok(Opened { format, is_verbatim: true, records: Box::new(source) });
-    }
-    let stream: Box<dyn Read + Send> = match encoding == UTF_8 {
-        true => Box::new(source),
-        false => Box::new(DecodeReaderBytesBuilder::new().encoding(Some(encoding)).strip_bom(true).build(source)),
-    };
-    // Without a sign of UTF-8, text that is not UTF-8 is most likely from a Windows program.
-    let invalid = text.matches(char::REPLACEMENT_CHARACTER).count();
-    let is_utf8 = options.encoding.is_some() || text.chars().filter(|letter| !letter.is_ascii()).count() > 2 * invalid;
-    let decoder = Decoder::new(!is_utf8);
-    let records: Box<dyn Records> = match format {
-        Format::Json => {
-            Box::new(document::Elements::new(name.clone(), stream, document::wrapper(&text, plan), decoder))
-        }
-        Format::Csv => {
-            let table = header::Table::detect(&text, is_whole, options, plan).map_err(refuse)?;
-            let stream = Box::new(quotes::Requoted::new(stream, table.delimiter, table.header.len()));
-            Box::new(csv::Rows::new(name.clone(), stream, table, decoder))
-        }
-        Format::Ndjson | Format::Parquet => Box::new(Source::from_reader(&name, stream, None, None)?),
-    };
-    Ok(Opened { format, is_verbatim: false, records })
+fn is_object(text: &str) -> bool {
+    repair::read(text, &mut Members::unlimited()).is_ok()
 }
 
-/// Recognizes UTF-16 by its byte order mark, or by two ASCII characters at the start.
-fn utf16(prefix: &[u8]) -> Option<&'static Encoding> {
-    match prefix {
-        [0xff, 0xfe, ..] | [9..=0x7e, 0, 9..=0x7e, 0, ..] => Some(UTF_16LE),
-        [0xfe, 0xff, ..] | [0, 9..=0x7e, 0, 9..=0x7e, ..] => Some(UTF_16BE),
-        _ => None,
+/// Detects the format of `source` and creates its reader.
+pub(crate) fn open(source: Source, options: FormatOptions, purpose: Purpose<'_>) -> Result<Opened, SourceError> {
+    let (name, prefix) = (source.name().to_owned(), source.prefix());
+    let refuse = |problem: String| SourceError::Format { name: name.clone(), problem };
+    let converted =
+        |format, records| Opened { format, is_verbatim: false, delimiter: None, layout: String::new(), records };
+    if options.format.map_or(prefix.starts_with(b"PAR1"), |format| format == Format::Parquet) {
+        return Ok(converted(Format::Parquet, Box::new(parquet::Rows::open(source, purpose)?)));
     }
+
+    // A byte order mark overrides the encoding.
+    let (text, encoding, _) = options.encoding.map_or(UTF_8, |given| given.0).decode(&prefix);
+    let (format, wrapper) = layout(&prefix, &text, options, purpose).map_err(refuse)?;
+
+    // An invalid line of NDJSON is rejected on its own. In the other formats, it may be the one with the names.
+    let invalid = std::str::from_utf8(&prefix).err().filter(|error| error.error_len().is_some());
+    if let Some(error) = invalid.filter(|_| encoding == UTF_8 && options.encoding.is_none() && format != Format::Ndjson)
+    {
+        let line = memchr::memchr_iter(b'\n', &prefix[..error.valid_up_to()]).count() + 1;
+        return Err(refuse(format!(
+            "line {line} is not UTF-8; specify --encoding, such as windows-1252, windows-1251 or shift_jis"
+        )));
+    }
+
+    let stream = |source: Source| -> Box<dyn Read + Send> {
+        match encoding == UTF_8 {
+            true => Box::new(source),
+            false => Box::new(DecodeReaderBytesBuilder::new().encoding(Some(encoding)).strip_bom(true).build(source)),
+        }
+    };
+    let bytes_max = purpose.record_bytes_max();
+    let mut opened = match format {
+        Format::Csv => {
+            let is_whole = prefix.len() < PREFIX_BYTES_MAX;
+            let table = header::Table::detect(&text, is_whole, options, purpose).map_err(refuse)?;
+            let (delimiter, layout) = (Some(table.delimiter), format!("the header is on line {}", table.header_line));
+            let stream = quotes::Requoted::new(stream(source), table.delimiter, table.header.len(), table.quoting);
+            let records = Box::new(csv::Rows::new(name, Box::new(stream), table));
+            return Ok(Opened { delimiter, layout, ..converted(format, records) });
+        }
+        Format::Json => {
+            let layout = wrapper.as_ref().map(Wrapper::to_string).unwrap_or_default();
+            let records = Box::new(document::Elements::new(name, stream(source), wrapper, bytes_max));
+            Opened { layout, ..converted(format, records) }
+        }
+        Format::Ndjson | Format::Parquet => {
+            let lines =
+                if encoding == UTF_8 { source } else { Source::from_reader(&name, stream(source), None, None)? };
+            Opened {
+                is_verbatim: encoding == UTF_8,
+                ..converted(format, Box::new(lines.with_line_bytes_max(bytes_max)))
+            }
+        }
+    };
+    if options.store.may_have_typed_values(&text) {
+        opened.records = Box::new(stores::Untyped::new(opened.records, purpose.is_state()));
+    }
+    Ok(opened)
+}
+
+/// Returns the format of an input that starts with `prefix`, or `text` when decoded, and the wrapper of its records.
+fn layout(
+    prefix: &[u8],
+    text: &str,
+    options: FormatOptions,
+    purpose: Purpose<'_>,
+) -> Result<(Format, Option<Wrapper>), String> {
+    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).take(SAMPLE_LINES_MAX).collect();
+    let has_objects = || lines.iter().any(|line| is_object(line));
+    let has_events = || {
+        let Purpose::Events(plan) = purpose else { return false };
+        let lines: Vec<&[u8]> = lines.iter().map(|line| line.as_bytes()).collect();
+        detect(plan.fields.clone(), lines.iter().copied()).is_ok() || Plan::new(plan, &lines, false).is_ok()
+    };
+    match options.format {
+        Some(Format::Json) => return Ok((Format::Json, Wrapper::find(text, options.store, purpose)?)),
+        Some(format) => return Ok((format, None)),
+        None if lines.is_empty() || (has_objects() && has_events()) => return Ok((Format::Ndjson, None)),
+        None => {}
+    }
+    if let Some(problem) = unsupported(prefix, text) {
+        return Err(problem.to_owned());
+    }
+    let wrapper = Wrapper::find(text, options.store, purpose)?;
+    let format = match document::is_document(text) {
+        Some(is_document) if is_document || wrapper.is_some() => Format::Json,
+        None if !has_objects() => Format::Csv,
+        _ => Format::Ndjson,
+    };
+    Ok((format, wrapper))
 }
 
 /// Explains why an input that starts with `prefix`, or `text` when decoded, is in no supported format.
@@ -241,5 +279,7 @@ fn unsupported(prefix: &[u8], text: &str) -> Option<&'static str> {
     let head = || text.chars().take(BINARY_CHECK_CHARS);
     let controls = head().filter(|letter| letter.is_control() && !letter.is_whitespace()).count();
     let is_binary = controls > 2 && controls * 25 > head().count();
-    signature.map(|signature| signature.2).or(is_binary.then_some("it is binary data, not JSON, CSV or Parquet"))
+    let binary =
+        "it is binary data, not JSON, CSV or Parquet; for UTF-16 without a byte order mark, specify --encoding";
+    signature.map(|signature| signature.2).or(is_binary.then_some(binary))
 }

@@ -5,7 +5,8 @@
 //! changes its first MiB. An identity therefore records the length of the hashed prefix, and an input is compared with
 //! each earlier identity over *that* length: see [`matches()`] and [`choose`].
 //!
-//! A match shows only that the prefixes are equal. [`crate::manifest`] checks the rest run by run.
+//! A match shows only that the prefixes are equal. [`crate::manifest`] checks the rest run by run, and finds a file that
+//! has been renamed by its first event.
 //!
 //! ```text
 //! file:{base name}:{prefix bytes, decimal}:{xxh3-64 of the prefix, 16 hex digits}

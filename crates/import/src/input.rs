@@ -8,7 +8,7 @@ use crate::{
     compression::Meter,
     detect::DetectError,
     fields::FieldPath,
-    format::{self, Format, FormatOptions, Opened},
+    format::{self, Format, FormatOptions, Opened, Purpose},
     json::Members,
     mapping::shown,
     partitions::{self, Partition, Partitioned},
@@ -119,7 +119,7 @@ impl Input {
         }
 
         // Only the first run is sampled to detect the fields.
-        let Opened { format, is_verbatim, records } = format::open(source, format, &options)?;
+        let Opened { format, is_verbatim, records, .. } = format::open(source, format, Purpose::Events(&options))?;
         let records: Box<dyn Records> =
             if partitions.is_empty() { records } else { Box::new(Partitioned::new(records, partitions)) };
         let mut runs = RunReader::of_records(records);

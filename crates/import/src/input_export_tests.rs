@@ -211,18 +211,74 @@ fn an_id_field_is_found_in_an_envelope_or_after_the_sample_or_else_refused() {
 }
 
 #[test]
-fn a_display_name_is_never_the_player_without_a_warning() {
+fn a_name_is_never_the_player() {
     let line = |fields: &str| format!(r#"{{{fields},"ts":1740823200,"event":"kill"}}"#);
-    for (fields, event, warning) in [
-        (r#""steamid":"765","name":"Ann""#, r#"765 0 kill {"name":"Ann"}"#, "the player field is steamid"),
-        (r#""UserID":"u","name":"Ann""#, r#"u 0 kill {"name":"Ann"}"#, "the player field is UserID"),
-        (r#""xuid":"2","username":"Ann""#, r#"Ann 0 kill {"xuid":"2"}"#, "display name, unlike xuid"),
-        (r#""pid":"7","name":"Ann""#, r#"Ann 0 kill {"pid":"7"}"#, "name may be a display name"),
-    ] {
-        let lines = current(line(fields));
-        assert!(lines.len() == 2 && lines[0] == event && lines[1].contains(warning), "{lines:?}");
-    }
+    assert_eq!(current(line(r#""steamid":"765","name":"Ann""#)), [r#"765 0 kill {"name":"Ann"}"#]);
+    assert_eq!(current(line(r#""UserID":"u","name":"Ann""#)), [r#"u 0 kill {"name":"Ann"}"#]);
     assert_eq!(current(line(r#""SteamID64":"765""#)), ["765 0 kill {}"]);
+    assert!(current(line(r#""xuid":"2","username":"Ann""#))[1].contains("display name, unlike xuid"));
+    for content in
+        [line(r#""name":"sword""#), line(r#""pid":"7","Name":"Ann""#), "name,ts,type\nsword,1740823200,x".into()]
+    {
+        let lines = current(content);
+        assert!(lines.len() == 1 && lines[0].contains("--player-field"), "{lines:?}");
+    }
+}
+
+#[test]
+fn the_exports_of_databases_give_plain_events() {
+    let item = r#"{"user_id":{"S":"ann"},"ts":{"N":"1740823200"},"type":{"S":"buy"},"n":{"L":[{"N":"1.50"}]}}"#;
+    let plain = r#"{"user_id":"ann","ts":1740823200,"type":"buy","n":[1.50]}"#;
+    let mongodb = r#"{"user_id":{"$oid":"ann"},"ts":{"$date":{"$numberLong":"1740823200000"}},"type":"buy","n":[{"$numberDouble":"1.50"}]}"#;
+    for content in [format!(r#"{{"Item":{item}}}"#), format!(r#"{{"Items":[{item}],"Count":1}}"#), mongodb.to_owned()] {
+        assert_eq!(current(&content), [r#"ann 0 buy {"n":[1.50]}"#], "{content}");
+    }
+    for content in [format!(r#"{{"-Na":{plain}}}"#), format!(r#"{{"users":{{"a":1}},"log":{{"-Na":{plain}}}}}"#)] {
+        assert_eq!(current(&content), [r#"ann 0 buy {"_key":"-Na","n":[1.50]}"#], "{content}");
+    }
+    let spark = "user,ts,type,save\nann,1740823200,buy,\"{\\\"a\\\": 1, \\\"b\\\": 2}\"\n";
+    assert_eq!(current(spark), [r#"ann 0 buy {"save":{"a": 1, "b": 2}}"#]);
+}
+
+#[test]
+fn classes_of_messages_and_characters_are_not_taken_at_their_word() {
+    for player in ["userId", "user_id", "player_id"] {
+        let line = |rest: &str| format!("{{\"{player}\":\"ann\",\"timestamp\":1740823200,{rest}}}\n");
+        let lines = current(line(r#""type":"track","event":"Level Won""#) + &line(r#""type":"page""#));
+        assert_eq!(lines, [r#"ann 0 Level Won {"type":"track"}"#, r#"ann 0 page {"type":"page"}"#]);
+    }
+    let line = |entity: &str| format!("{{\"EventName\":\"x\",\"Timestamp\":1740823200,{entity}}}\n");
+    let lines =
+        [r#""EntityId":"ann","EntityType":"player""#, r#""EntityId":"c1","EntityType":"character","PlayerId":"ann""#];
+    let expected = [r#"ann 0 x {"EntityType":"player"}"#, r#"ann 0 x {"EntityId":"c1","EntityType":"character"}"#];
+    assert_eq!(current(lines.map(line).concat()), expected);
+}
+
+#[test]
+fn a_date_gets_its_time_of_day_and_an_abbreviation_its_offset() {
+    let in_zone = |zone: &str, content: &str| {
+        read_at("events", content.as_bytes(), &PlanOptions { time_zone: zone.parse().ok(), ..PlanOptions::default() })
+    };
+    for content in [
+        r#"{"user":"a","type":"x","date":"2025-03-01","time":"10:00:00"}"#,
+        r#"{"user":"a","type":"x","event_date":"2025-03-01T00:00:00Z","event_time":"10:00"}"#,
+        "user,type,Date,Clock\na,x,01.03.2025 00:00,10:00 AM",
+    ] {
+        assert!(current(content)[0].starts_with("a 0 x "), "{content}: {:?}", current(content));
+    }
+    // Some programs write the abbreviation of the other season.
+    for (zone, time) in [
+        ("America/Los_Angeles", "2025-03-01 02:00:00 PST"),
+        ("America/Los_Angeles", "Mar 1 2025 3:00 AM PDT"),
+        ("America/New_York", "2025-03-01 05:00 EST"),
+        ("Europe/Berlin", "01.03.2025 11:00 CET"),
+    ] {
+        let content = format!("user,type,time\na,x,{time}");
+        assert_eq!(in_zone(zone, &content), ["a 0 x {}"], "{time}");
+        for other in ["", "Asia/Tokyo"] {
+            assert!(in_zone(other, &content)[0].contains("needs a --time-zone"), "{time}");
+        }
+    }
 }
 
 #[test]

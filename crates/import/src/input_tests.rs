@@ -95,10 +95,9 @@ fn every_layout_gives_the_events_of_the_clean_file() {
     let mut files: Vec<Vec<u8>> = texts.iter().map(|text| text.clone().into_bytes()).collect();
     for text in [csv.to_owned(), format!("{a}\r\n{b}\r\n"), format!("[{a},{b}]")] {
         files.push(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect());
-        files.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
+        files.push(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect());
         files.push(zstd::encode_all(text.as_bytes(), 1).unwrap());
     }
-    files.push(encoding_rs::WINDOWS_1252.encode(csv).0.into_owned());
     for file in files {
         let outcome = read(&file);
         assert_eq!(outcome.events, expected, "{}\n{}", String::from_utf8_lossy(&file), outcome.notes);
@@ -301,4 +300,25 @@ proptest! {
     fn any_text_gives_events_or_an_error(start in r#"|user,ts,type,n\n|\[\{|\{"events":\["#, text in r#"([\[\]{}",;:\n\r\\ é.eE-]|1740823200|NaN|a){0,40}"#) {
         let _ = read_as((start + &text).as_bytes(), FormatOptions::default(), &PlanOptions::default());
     }
+}
+
+#[test]
+fn another_encoding_than_utf_8_needs_a_byte_order_mark_or_the_option() {
+    for (label, player) in [("shift_jis", "勇者"), ("windows-1251", "Иван"), ("windows-1252", "José"), ("gbk", "玩家")]
+    {
+        let line = format!(r#"{{"user":"{player}","ts":1740823200,"type":"x"}}"#);
+        for text in
+            [format!("user,ts,type\n{player},1740823200,x\n"), format!("[\n{line}\n]").replace(',', ",\n"), line]
+        {
+            let bytes = encoding_rs::Encoding::for_label(label.as_bytes()).unwrap().encode(&text).0;
+            assert!(error(&bytes).contains("--encoding"), "{text}");
+            let format = FormatOptions { encoding: label.parse().ok(), ..FormatOptions::default() };
+            assert_eq!(
+                read_as(&bytes, format, &PlanOptions::default()).unwrap().events,
+                [format!("{player} 0 x {{}}")]
+            );
+        }
+    }
+    let unmarked: Vec<u8> = "user,ts,type\na,1740823200,x\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert!(error(unmarked).contains("--encoding"));
 }

@@ -1,40 +1,29 @@
-//! Validates that a line is a JSON object and locates its top-level members, in a single pass.
+//! Validates that a line is a JSON object and locates its top-level members.
 //!
 //! No tree is built and no text is copied. Mapping extracts three members and passes the others through verbatim, so
-//! numbers keep all their digits. The parser accepts exactly the input that `serde_json` accepts as a `Value` (RFC
-//! 8259, numbers within the range of an `f64`, no lone surrogate escapes, at most [`NESTING_MAX`] levels), so a later
-//! parser cannot reject a line that passed here. A property test compares the two.
+//! numbers keep all their digits. A line passes only if `serde_json` accepts it as a `Value`, so a later parser cannot
+//! reject it.
 //!
 //! A duplicate key counts once, at its first position and with its last value.
 
 use std::{borrow::Cow, fmt};
 
-use crate::scanner::Scanner;
+use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 
-/// Maximum nesting depth of objects and arrays, including the line's own object. It matches `serde_json`'s limit.
-pub const NESTING_MAX: usize = 127;
-
-/// Maximum number of distinct top-level keys in a line: 256 properties plus the three fields that mapping extracts.
+/// Maximum number of distinct top-level keys in an event's line: 256 properties plus the fields that mapping extracts.
 pub const MEMBERS_MAX: usize = crate::mapping::PROPERTIES_MAX + 3;
 
 /// Why a line cannot be parsed as a JSON object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JsonError {
     /// The line is not valid JSON.
     #[error("invalid JSON at byte {at}: {problem}")]
     Syntax {
-        /// Zero-based byte offset in the line.
+        /// The number of bytes that had been read, including the wrong one.
         at: usize,
-        /// The kind of syntax error.
-        problem: SyntaxError,
-    },
-    /// The line is nested too deeply.
-    #[error("nested deeper than {max} levels at byte {at}")]
-    Nesting {
-        /// Byte offset of the bracket that exceeds the limit.
-        at: usize,
-        /// The limit.
-        max: usize,
+        /// The parser's description.
+        problem: String,
     },
     /// The line is valid JSON, but not an object.
     #[error("expected a JSON object, found {kind}")]
@@ -50,39 +39,91 @@ pub enum JsonError {
     },
 }
 
-/// The kind of a JSON syntax error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum SyntaxError {
-    /// The line ends inside a value.
-    #[error("unexpected end of line")]
-    UnexpectedEnd,
-    /// A value was expected.
-    #[error("expected a value")]
-    Value,
-    /// A quoted key was expected.
-    #[error("expected a key in quotes")]
-    Key,
-    /// A colon was expected between a key and its value.
-    #[error("expected a colon")]
-    Colon,
-    /// A comma or closing bracket was expected after a value.
-    #[error("expected a comma or the closing bracket")]
-    Comma,
-    /// Characters follow the top-level value.
-    #[error("trailing characters after the value")]
-    TrailingData,
-    /// An invalid number, such as `01` or `1.`.
-    #[error("malformed number")]
-    Number,
-    /// A number outside the range of an `f64`.
-    #[error("number out of range")]
-    NumberRange,
-    /// A byte below 0x20 in a string.
-    #[error("control character in a string")]
-    Control,
-    /// An invalid escape sequence or a lone surrogate.
-    #[error("malformed escape")]
-    Escape,
+impl JsonError {
+    fn syntax(text: &str, error: &serde_json::Error) -> Self {
+        let (line, column) = (error.line(), error.column());
+        let lines_before: usize = text.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
+        let problem = error.to_string().replace(&format!(" at line {line} column {column}"), "");
+        Self::Syntax { at: lines_before + column, problem }
+    }
+}
+
+/// Any JSON value. Unlike `RawValue` and `IgnoredAny`, it checks the nesting, the range of numbers and surrogates.
+struct Checked;
+
+impl<'de> Deserialize<'de> for Checked {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(Self)
+    }
+}
+
+macro_rules! accept {
+    ($($method:ident($($scalar:ty)?)),*) => {
+        $(fn $method<E>(self $(, _: $scalar)?) -> Result<Self, E> { Ok(self) })*
+    };
+}
+
+impl<'de> Visitor<'de> for Checked {
+    type Value = Self;
+
+    accept!(visit_unit(), visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64), visit_str(&str));
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
+        while items.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self, A::Error> {
+        while entries.next_entry::<Self, Self>()?.is_some() {}
+        Ok(self)
+    }
+}
+
+/// Passes each member of the object in a text to a function.
+struct EachMember<'a, F>(&'a str, F);
+
+impl<'a, F: FnMut(Member)> Visitor<'a> for EachMember<'a, F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut entries: A) -> Result<(), A::Error> {
+        let Self(text, mut each) = self;
+        let (bytes, has_escapes) = (text.as_bytes(), text.contains('\\'));
+        let mut previous_end = 0;
+        while let Some((IgnoredAny, value)) = entries.next_entry::<_, &RawValue>()? {
+            let value = value.get();
+            let value_start = value.as_ptr().addr() - text.as_ptr().addr();
+
+            // Only the key has quotes between two values. Finding them is quicker than reading it as a `RawValue`.
+            let between = &bytes[previous_end..value_start];
+            let key_start = previous_end + between.iter().position(|byte| *byte == b'"').unwrap_or(0);
+            let key_end = previous_end + between.iter().rposition(|byte| *byte == b'"').unwrap_or(0) + 1;
+            previous_end = value_start + value.len();
+            each(Member {
+                key_start: key_start as u32,
+                key_end: key_end as u32,
+                key_escaped: has_escapes && between.contains(&b'\\'),
+                value_start: value_start as u32,
+                value_end: previous_end as u32,
+                kind: if !has_escapes && value.starts_with('"') { Kind::PlainString } else { Kind::of(value) },
+                fingerprint: 0,
+            });
+        }
+        Ok(())
+    }
+}
+
+fn each_member(text: &str, each: impl FnMut(Member)) -> serde_json::Result<()> {
+    let mut parser = serde_json::Deserializer::from_str(text);
+    parser.deserialize_map(EachMember(text, each))?;
+    parser.end()
 }
 
 /// The kinds of JSON value that mapping distinguishes.
@@ -104,6 +145,22 @@ pub enum Kind {
     Boolean,
     /// `null`.
     Null,
+}
+
+impl Kind {
+    /// Returns the kind of a valid value that has no outer whitespace.
+    fn of(text: &str) -> Self {
+        match text.as_bytes() {
+            [b'"', rest @ ..] if rest.contains(&b'\\') => Self::EscapedString,
+            [b'"', ..] => Self::PlainString,
+            [b'{', ..] => Self::Object,
+            [b'[', ..] => Self::Array,
+            [b't' | b'f', ..] => Self::Boolean,
+            [b'n', ..] => Self::Null,
+            number if number.iter().any(|byte| matches!(byte, b'.' | b'e' | b'E')) => Self::Decimal,
+            _ => Self::Integer,
+        }
+    }
 }
 
 impl fmt::Display for Kind {
@@ -133,9 +190,25 @@ impl<'a> Value<'a> {
     /// Validates `text` as the value of a top-level member.
     pub(crate) fn parse(text: &'a str) -> Option<Value<'a>> {
         let text = text.trim_matches([' ', '\t', '\r', '\n']);
-        let mut scanner = Scanner::new(text);
-        let kind = scanner.value(1).ok()?;
-        scanner.end().ok().map(|()| Value { kind, text })
+        let value = Value { kind: Kind::of(text), text };
+        // The object around a member is one more level of nesting.
+        let is_valid = match value.kind {
+            Kind::Object | Kind::Array => serde_json::from_str::<[Checked; 1]>(&format!("[{text}]")).is_ok(),
+            _ => serde_json::from_str::<Checked>(text).is_ok(),
+        };
+        is_valid.then_some(value)
+    }
+
+    /// Returns whether a value that is valid as a `RawValue` may still fail as [`Checked`].
+    fn needs_check(&self) -> bool {
+        /// A number of fewer digits and without an exponent is within the range of an `f64`.
+        const DIGITS_MAX: usize = 308;
+        match self.kind {
+            Kind::EscapedString | Kind::Object | Kind::Array => true,
+            Kind::Decimal if self.text.contains(['e', 'E']) => true,
+            Kind::Integer | Kind::Decimal => self.text.len() > DIGITS_MAX,
+            Kind::PlainString | Kind::Boolean | Kind::Null => false,
+        }
     }
 
     /// Returns the content of a string if that content is a JSON object or array.
@@ -148,10 +221,7 @@ impl<'a> Value<'a> {
         let mut members = Vec::new();
         if self.kind == Kind::Object {
             // The value has already been validated, so this cannot fail.
-            let _ = Scanner::new(self.text).object(1, |member| {
-                members.push(member);
-                Ok(())
-            });
+            let _ = each_member(self.text, |member| members.push(member));
         }
         members
     }
@@ -167,19 +237,7 @@ impl<'a> Value<'a> {
 
     /// Returns the value of `key` if this is an object. For a duplicate key, returns the last value.
     pub fn member(&self, key: &str) -> Option<Value<'a>> {
-        if self.kind != Kind::Object {
-            return None;
-        }
-        let mut found = None;
-        let mut scanner = Scanner::new(self.text);
-        // The whole line has already been validated, so this cannot fail.
-        let _ = scanner.object(1, |member| {
-            if member.name(self.text) == key {
-                found = Some(member);
-            }
-            Ok(())
-        });
-        found.map(|member| member.value(self.text))
+        self.members().iter().rfind(|member| member.name(self.text) == key).map(|member| member.value(self.text))
     }
 }
 
@@ -192,7 +250,7 @@ fn inside(quoted: &str) -> &str {
 fn unescape(quoted: &str) -> Cow<'_, str> {
     match serde_json::from_str(quoted) {
         Ok(unescaped) => Cow::Owned(unescaped),
-        // Unreachable: the scanner accepts only strings that serde_json accepts.
+        // A lone surrogate, for which the line is rejected.
         Err(_) => Cow::Borrowed(inside(quoted)),
     }
 }
@@ -200,14 +258,14 @@ fn unescape(quoted: &str) -> Cow<'_, str> {
 /// The byte offsets of an object member's key and value.
 #[derive(Debug, Clone, Copy)]
 pub struct Member {
-    pub(super) key_start: u32,
-    pub(super) key_end: u32,
-    pub(super) key_escaped: bool,
-    pub(super) value_start: u32,
-    pub(super) value_end: u32,
-    pub(super) kind: Kind,
+    key_start: u32,
+    key_end: u32,
+    key_escaped: bool,
+    value_start: u32,
+    value_end: u32,
+    kind: Kind,
     /// A cheap hash of the name, to skip most comparisons. Only [`Members::read`] sets it.
-    pub(super) fingerprint: u32,
+    fingerprint: u32,
 }
 
 impl Member {
@@ -241,37 +299,44 @@ fn fingerprint(name: &[u8]) -> u32 {
 #[derive(Debug, Clone, Default)]
 pub struct Members {
     list: Vec<Member>,
+    keeps_all: bool,
 }
 
 impl Members {
+    /// Creates a list that has no limit, and that keeps each occurrence of a duplicate key.
+    pub(crate) fn unlimited() -> Self {
+        Self { list: Vec::new(), keeps_all: true }
+    }
+
     /// Validates `line` and records its members. After an error the recorded members are incomplete.
     ///
     /// # Errors
     /// See [`JsonError`].
     pub fn read(&mut self, line: &str) -> Result<(), JsonError> {
         assert!(u32::try_from(line.len()).is_ok(), "line length {} does not fit in a u32", line.len());
-        self.list.clear();
-        let mut scanner = Scanner::new(line);
-        scanner.space();
-        if scanner.peek() != Some(b'{') {
-            let kind = scanner.value(0)?;
-            scanner.end()?;
-            return Err(JsonError::NotAnObject { kind });
-        }
-        let list = &mut self.list;
-        scanner.object(1, |mut member| {
+        let Self { list, keeps_all } = self;
+        list.clear();
+        let mut needs_check = false;
+        let mut is_full = false;
+        let located = each_member(line, |mut member| {
+            needs_check |= member.key_escaped || member.value(line).needs_check();
             member.fingerprint = fingerprint(member.name(line).as_bytes());
-            let same = list.iter().position(|earlier| {
-                earlier.fingerprint == member.fingerprint && earlier.name(line) == member.name(line)
-            });
-            match same {
+            if *keeps_all {
+                return list.push(member);
+            }
+            let is_same =
+                |earlier: &Member| earlier.fingerprint == member.fingerprint && earlier.name(line) == member.name(line);
+            match list.iter().position(is_same) {
                 Some(index) => list[index] = member,
-                None if list.len() == MEMBERS_MAX => return Err(JsonError::Members { max: MEMBERS_MAX }),
+                None if list.len() == MEMBERS_MAX => is_full = true,
                 None => list.push(member),
             }
-            Ok(())
-        })?;
-        scanner.end()
+        });
+        if needs_check || located.is_err() {
+            serde_json::from_str::<Checked>(line).map_err(|error| JsonError::syntax(line, &error))?;
+        }
+        located.map_err(|_| JsonError::NotAnObject { kind: Kind::of(line.trim()) })?;
+        if is_full { Err(JsonError::Members { max: MEMBERS_MAX }) } else { Ok(()) }
     }
 
     /// Returns the members in order.

@@ -12,7 +12,7 @@
 //!
 //! [`manifest`] determines which lines an earlier import has stored, by hashes of their events. So a change to the
 //! events that a line yields makes the importer refuse the files that were imported before. [`message`] applies the
-//! field mapping to the records of a topic. [`state`] reads player state instead of events.
+//! field mapping to the records of a topic. [`state`] maps the same runs to cells instead of events.
 //!
 //! Invariants:
 //!
@@ -44,7 +44,6 @@ pub mod plan;
 mod repair;
 pub mod runs;
 mod sample;
-mod scanner;
 pub mod source;
 pub mod state;
 pub mod time_format;

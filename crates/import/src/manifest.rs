@@ -23,6 +23,7 @@
 //! file:/imports/{hash of the source's group}:3:{source}                               marks the rules of 0.3.0
 //! file:/imports/{hash of the source's group}:4:{source}                               marks it as undone
 //! file:/imports/{hash of the source's group}:5:{source}                               marks the rules of 0.4.0
+//! file:/content/{hash of the first event}:1:{base name, with `/` for `:`}            finds a renamed file
 //! file:/manifest/{source}/{run / 64}:1:{record};{record}...
 //! source:/repairs/{source}/{run / 4096}                                               the producer of repairs
 //! source:/again/{number of undos}/{source key}                                        the producer after an undo
@@ -147,6 +148,11 @@ impl RunContent {
             self.events.push((self.lines, hash));
         }
         self.lines += 1;
+    }
+
+    /// Returns the group that lists the names of the files that start with the same event as this run.
+    pub fn content_group(&self) -> Option<String> {
+        self.events.first().map(|(_, hash)| format!("file:/content/{hash:016x}"))
     }
 
     /// Returns the zero-based line offset of each event within the run.
@@ -317,6 +323,16 @@ impl Manifest {
     pub fn repair_batch(&self, run: u64) -> (String, u64) {
         (format!("source:/repairs/{}/{}", self.source, run / PRODUCER_WINDOW), run % PRODUCER_WINDOW)
     }
+}
+
+/// Returns the id that lists the file `name` in a [content group](RunContent::content_group).
+pub fn content_marker(group: &str, name: &str) -> String {
+    format!("{group}:{VERSION}:{}", name.replace(':', "/"))
+}
+
+/// Returns the name of the file in a [`content_marker`].
+pub fn name_in_marker(marker: &str) -> String {
+    marker.rsplit(':').next().unwrap_or_default().replace('/', ":")
 }
 
 /// Unpacks the records in the ids of a [page](Manifest::page).

@@ -16,14 +16,13 @@ use crate::{
     json::{JsonError, Kind, Members, Value},
     manifest::RunContent,
     mapping::{self, BadLine, EVENT_BYTES_MAX, EventTimes, MappedEvent, PROPERTIES_MAX, shown, text_of, time_text},
-    names,
     plan::{Plan, TimeRule},
     repair,
     runs::{RUN_BYTES_MAX, Run},
     source::{LINE_BYTES_MAX, Line},
     time_format::{TimeFormat, is_finer_than_ms},
     timestamp::{EVENT_TIME_MS, TimeUnit, utc_ticks},
-    vendor::{PLAYFAB_ENTITY_TYPES, pseudo_player},
+    vendor::{Entity, pseudo_player},
 };
 
 /// Maximum number of digits of an integer that every float holds exactly.
@@ -205,7 +204,7 @@ impl Mapper {
         let player = pick(plan, Role::Player, line, members);
         let has_player = player.as_ref().is_ok_and(|player| !player.found.is_empty());
         let player = if has_player || !plan.has_pseudo_players() { Some(player?) } else { None };
-        let player = player.filter(|player| !is_other_entity(plan, player.path, line, members));
+        let player = player.and_then(|player| player_of_entity(plan, player, line, members));
         let time = pick(plan, Role::Time, line, members)?;
         let event_type = pick(plan, Role::Type, line, members)?;
 
@@ -221,12 +220,13 @@ impl Mapper {
         let event_id = event_id.or_else(|| export_id(plan, line, members, &type_text, event_time_ms));
 
         let taken = [player.as_ref().and_then(|player| player.taken), time.taken, event_type.taken];
-        let mut properties = mapping::properties(line, members, taken)?;
+        let (sink_id, original) = plan.reads_sinks.then(|| envelope::of_sink(line, members)).flatten().unzip();
+        let mut properties = original.map_or_else(|| mapping::properties(line, members, taken), Ok)?;
         let fields_bytes = player_id.len() + type_text.len();
         if fields_bytes + properties.len() > EVENT_BYTES_MAX {
             return Err(BadLine::EventBytes { bytes: fields_bytes + properties.len(), max: EVENT_BYTES_MAX });
         }
-        if !plan.envelopes.is_empty() {
+        if !plan.envelopes.is_empty() && sink_id.is_none() {
             let bytes_max = (EVENT_BYTES_MAX - fields_bytes).min(GROWTH_MAX * line.len());
             let omitted = envelope::copy_keys(&mut properties, bytes_max, &plan.envelopes, line, members);
             tally.incomplete_envelopes += u64::from(omitted.exceeds_limit);
@@ -247,7 +247,7 @@ impl Mapper {
             event_time_ms,
             event_type: type_text,
             properties,
-            event_id: event_id.unwrap_or_default(),
+            event_id: event_id.or(sink_id).unwrap_or_default(),
         }))
     }
 }
@@ -275,11 +275,16 @@ struct Picked<'a> {
     is_fallback: bool,
 }
 
-/// Returns whether the player field of a PlayFab event names a title, a group or a server.
-fn is_other_entity(plan: &Plan, player: &FieldPath, line: &str, members: &Members) -> bool {
-    let Some(found) = plan.entity_types.iter().find_map(|path| path.lookup(line, members)) else { return false };
-    let is_other = found.value().string().is_some_and(|kind| !PLAYFAB_ENTITY_TYPES.1.contains(&kind.as_ref()));
-    is_other && !found.is_empty() && names::loose(player.name()) == "entityid"
+/// Replaces a PlayFab character with its player. Returns `None` for a title, a group or a server.
+fn player_of_entity<'a>(plan: &'a Plan, entity: Picked<'a>, line: &'a str, members: &Members) -> Option<Picked<'a>> {
+    let path = &plan.character_owner;
+    match Entity::of(entity.path.name(), plan.entity_types.iter().find_map(|path| path.lookup(line, members))) {
+        Entity::Character if let Some(found) = path.lookup(line, members).filter(|found| !found.is_empty()) => {
+            Some(Picked { path, taken: found.member, found, is_fallback: false })
+        }
+        Entity::Player | Entity::Character => Some(entity),
+        Entity::Other => None,
+    }
 }
 
 /// Returns whether a client has written a value because it had none.
@@ -318,11 +323,12 @@ pub(crate) fn whole_number(value: Value<'_>) -> Option<&str> {
 
 /// Returns whether `text` is a long number as a spreadsheet shortens it: `1.23457E+17`.
 pub(crate) fn is_shortened(text: &str) -> bool {
-    text.split_once("E+").is_some_and(|(mantissa, exponent)| {
-        mantissa.len() <= "1.23457".len()
-            && mantissa.replace(',', ".").parse::<f64>().is_ok()
-            && exponent.parse::<u8>().is_ok_and(|exponent| exponent >= 9)
-    })
+    text.bytes().any(|byte| byte == b'+')
+        && text.split_once("E+").is_some_and(|(mantissa, exponent)| {
+            mantissa.len() <= "1.23457".len()
+                && mantissa.replace(',', ".").parse::<f64>().is_ok()
+                && exponent.parse::<u8>().is_ok_and(|exponent| exponent >= 9)
+        })
 }
 
 /// Rejects a value of a table whose last digits a spreadsheet has dropped.
@@ -355,13 +361,11 @@ fn time_of(
     let (TimeRule { unit, format, checks_unit, clock }, value) = (&plan.time, time.found.value());
     let (mut unit, field, shown) = (*unit, || time.path.name().to_owned(), || shown(value.text));
     let invalid = |problem: &str| BadLine::Other(format!("time field {} is {}, {problem}", field(), shown()));
-    let mut text = time_text(value).ok_or_else(|| invalid("which is not a time"))?;
+    let text = time_text(value).ok_or_else(|| invalid("which is not a time"))?;
     if plan.is_table {
         check_digits(Role::Time, time.path, value)?;
     }
-    if let Some(clock) = clock.as_ref().and_then(|path| path.lookup(line, members)) {
-        text = Cow::Owned(format!("{text} {}", clock.value().string().unwrap_or_default()));
-    }
+    let clock = clock.as_ref().and_then(|path| Some(path.lookup(line, members)?.value().string()?.into_owned()));
     // A fallback field, such as the time of arrival, has a unit of its own.
     let magnitude = (*checks_unit || time.is_fallback).then(|| TimeRule::any_magnitude(&text)).flatten();
     match magnitude {
@@ -375,9 +379,12 @@ fn time_of(
         _ => {}
     }
     let milliseconds = match unit {
-        TimeUnit::Rfc3339 => format
-            .milliseconds_in(plan.zone, &text)
-            .ok_or_else(|| invalid("which is not a valid time in the expected format (see --time-format)"))?,
+        TimeUnit::Rfc3339 => {
+            format.milliseconds_in(plan.zone, &text, clock.as_deref()).map_err(|problem| match &clock {
+                Some(clock) => invalid(&format!("with the time of day {:?}, {problem}", mapping::shown(clock))),
+                None => invalid(problem),
+            })?
+        }
         _ => unit.milliseconds(&text).ok_or_else(|| BadLine::NoTime { field: field(), shown: shown(), unit })?,
     };
     // Ticks have no zone of their own: those of `DateTime.Now` are local.
@@ -386,7 +393,7 @@ fn time_of(
     if !EVENT_TIME_MS.contains(&milliseconds) {
         return Err(BadLine::TimeRange { field: field(), shown: shown(), unit });
     }
-    Ok((milliseconds, *format != TimeFormat::Excel && is_finer_than_ms(&text, unit)))
+    Ok((milliseconds, *format != TimeFormat::Excel && is_finer_than_ms(clock.as_deref().unwrap_or(&text), unit)))
 }
 
 #[cfg(test)]

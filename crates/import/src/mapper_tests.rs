@@ -110,7 +110,7 @@ fn one_field_may_have_two_roles() {
 fn a_bad_line_has_a_reason_that_shows_value_and_limit() {
     let long = "y".repeat(257);
     let table = [
-        ("{\"p\":1", "invalid JSON at byte 6: unexpected end of line"),
+        ("{\"p\":1", "invalid JSON at byte 6: EOF while parsing an object"),
         ("[1]", "expected a JSON object, found array"),
         (r#"{"t":5,"e":"x"}"#, "missing player field p"),
         (r#"{"p":1,"e":"x"}"#, "missing time field t"),

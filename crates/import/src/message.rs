@@ -3,20 +3,25 @@
 //! A stream has no sample from which to detect fields, so each message is mapped on its own. The result depends only on
 //! the message and the options. Values are read as [`crate::mapper`] reads them.
 //!
-//! | role | if its field is not specified |
-//! |---|---|
-//! | player | the message's key, or without one the field `player_id` |
-//! | time | the message's timestamp |
-//! | type | the field `event_type` or `type`, or else a constant |
+//! | role | if its field is not specified | the same for a mapper that detects no fields |
+//! |---|---|---|
+//! | player | a [detected](detection) field, or else the message's key | the key, or without one `player_id` |
+//! | time | a detected field, or else the message's timestamp | the timestamp |
+//! | type | a detected field, or else a constant | `event_type` or `type`, or else a constant |
 //!
-//! A specified field is required, except for the event id. The option `from` specifies a product's fields and
-//! envelopes.
+//! A specified field is required, except for the event id. So are the fields of the product that the option `from`
+//! names or that is detected.
+
+mod detection;
+
+use std::sync::Arc;
 
 use galoo_proto::value::Event;
 
+use self::detection::{Located, Product, Record};
 use crate::{
-    envelope,
-    fields::{FieldNameError, FieldPath, Found, Role},
+    compression, envelope,
+    fields::{FieldNameError, FieldPath, Role},
     json::{JsonError, Kind, Members},
     mapper::{GROWTH_MAX, id_of},
     mapping::{self, BadLine, EVENT_BYTES_MAX, PROPERTIES_MAX, shown, text_of, time_text},
@@ -25,7 +30,7 @@ use crate::{
     time_format::TimeFormat,
     time_zone::Zone,
     timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption, utc_ticks},
-    vendor::{AWS, VendorOption, names_in_topics, pseudo_player},
+    vendor::{AWS, VendorOption, pseudo_player},
 };
 
 /// A message of a stream.
@@ -42,18 +47,17 @@ pub struct Message<'a> {
 /// Converts messages into events. The caller checks the events against the store's limits.
 #[derive(Debug, Clone)]
 pub struct MessageMapper {
-    /// The specified player, time and type fields. In each list, the first field with a value counts.
-    fields: [Vec<FieldPath>; 3],
+    /// The specified player, time and type fields.
+    fields: [Option<FieldPath>; 3],
     event_id: Option<FieldPath>,
-    envelopes: Vec<FieldPath>,
-    /// Whether a message without a player goes to a pseudo-player instead of being rejected.
-    has_pseudo_players: bool,
+    /// The product that the option `from` names.
+    product: Option<Arc<Product>>,
+    detects_fields: bool,
+    detects_products: bool,
     unit: TimeUnitOption,
     format: TimeFormat,
     /// The zone of times without an offset. `None` means UTC.
     zone: Option<Zone>,
-    default_player: FieldPath,
-    default_types: [FieldPath; 2],
     constant_type: String,
     members: Members,
 }
@@ -64,21 +68,24 @@ impl MessageMapper {
     ///
     /// # Errors
     /// An option is unknown, repeated, invalid or has no effect.
-    pub fn new<'a>(options: impl IntoIterator<Item = (&'a str, &'a str)>, constant_type: &str) -> Result<Self, String> {
+    pub fn new<'a>(
+        options: impl IntoIterator<Item = (&'a str, &'a str)>,
+        constant_type: &str,
+        detects_fields: bool,
+    ) -> Result<Self, String> {
         let mut mapper = Self {
             fields: Default::default(),
             event_id: None,
-            envelopes: Vec::new(),
-            has_pseudo_players: false,
+            product: None,
+            detects_fields,
+            detects_products: false,
             unit: TimeUnitOption::Auto,
             format: TimeFormat::Auto,
             zone: None,
-            default_player: FieldPath::from_name("player_id"),
-            default_types: ["event_type", "type"].map(FieldPath::from_name),
             constant_type: constant_type.to_owned(),
             members: Members::default(),
         };
-        let (mut seen, mut vendor) = (Vec::new(), VendorOption::None);
+        let (mut seen, mut vendor) = (Vec::new(), VendorOption::Auto);
         for (name, value) in options {
             let path = |role| {
                 let invalid =
@@ -86,9 +93,9 @@ impl MessageMapper {
                 FieldPath::new(role, value).map_err(invalid)
             };
             match name {
-                "player" | "player_field" => mapper.fields[0] = vec![path(Role::Player)?],
-                "time" | "time_field" => mapper.fields[1] = vec![path(Role::Time)?],
-                "type" | "type_field" => mapper.fields[2] = vec![path(Role::Type)?],
+                "player" | "player_field" => mapper.fields[0] = Some(path(Role::Player)?),
+                "time" | "time_field" => mapper.fields[1] = Some(path(Role::Time)?),
+                "type" | "type_field" => mapper.fields[2] = Some(path(Role::Type)?),
                 "id" | "id_field" => mapper.event_id = Some(path(Role::EventId)?),
                 "from" => vendor = value.parse()?,
                 "time_unit" => mapper.unit = value.parse::<TimeUnitOption>().map_err(|error| error.to_string())?,
@@ -110,30 +117,27 @@ impl MessageMapper {
         }
         match vendor {
             VendorOption::None => {}
-            VendorOption::Auto => return Err("a product cannot be detected in a stream; name it in `from`".to_owned()),
-            VendorOption::Given(vendor) => {
-                let paths = |names| names_in_topics(names).map(FieldPath::from_name).collect();
-                for (fields, names) in
-                    mapper.fields.iter_mut().zip(vendor.fields).filter(|(fields, _)| fields.is_empty())
-                {
-                    *fields = paths(names);
-                }
-                mapper.envelopes = paths(vendor.envelopes);
-                mapper.has_pseudo_players = vendor.name == AWS;
-            }
+            VendorOption::Auto => mapper.detects_products = detects_fields,
+            VendorOption::Given(vendor) => mapper.product = Some(Arc::new(Product::new(vendor, detects_fields))),
         }
+        let lacks_time = mapper.fields[1].is_none() && mapper.product.is_none() && !detects_fields;
         let is_unix_time =
             matches!(mapper.unit, TimeUnitOption::Given(unit) if !matches!(unit, TimeUnit::Rfc3339 | TimeUnit::Ticks));
-        if mapper.zone.is_some() && (mapper.fields[1].is_empty() || is_unix_time) {
+        if mapper.zone.is_some() && (lacks_time || is_unix_time) {
             return Err("time_zone applies to a field with text or ticks, which the option time names".to_owned());
         }
         match (mapper.unit != TimeUnitOption::Auto, mapper.format != TimeFormat::Auto) {
             (true, true) => Err("specify time_unit or time_format, not both".to_owned()),
-            (true, _) | (_, true) if mapper.fields[1].is_empty() => {
+            (true, _) | (_, true) if lacks_time => {
                 Err("time_unit and time_format apply to a field; also specify the option time".to_owned())
             }
             _ => Ok(mapper),
         }
+    }
+
+    /// Returns the text of a value that is compressed with gzip or zstd, to be mapped in its place.
+    pub fn decompress(&self, value: &[u8]) -> Option<Vec<u8>> {
+        compression::decompress(value, LINE_BYTES_MAX).filter(|_| self.detects_fields)
     }
 
     /// Maps a message.
@@ -143,7 +147,10 @@ impl MessageMapper {
     pub fn map(&mut self, message: Message<'_>) -> Result<Event, BadLine> {
         let value = message.value.ok_or_else(|| BadLine::Other("the value is null".to_owned()))?;
         if value.len() > LINE_BYTES_MAX {
-            return Err(BadLine::Other(format!("the value has {} bytes, the limit is {LINE_BYTES_MAX}", value.len())));
+            return Err(BadLine::Other(format!(
+                "the value has at least {} bytes, the limit is {LINE_BYTES_MAX}",
+                value.len()
+            )));
         }
         let line = std::str::from_utf8(value).map_err(|error| BadLine::NotUtf8 { at: error.valid_up_to() })?;
         let repaired = repair::read(line, &mut self.members).map_err(|error| match error {
@@ -152,39 +159,67 @@ impl MessageMapper {
         })?;
         let line = repaired.as_ref().map_or(line, |repaired| &repaired.text);
 
-        let (player_id, player_member) = self.player(line, message.key)?;
-        let (event_time_ms, time_member) = self.time(line, message.time_ms)?;
-        let (event_type, type_member) = self.event_type(line)?;
+        let record = Record::new(line, &self.members, self.detects_fields);
+        let detected = self.detects_products.then(|| Product::detect(&record)).flatten();
+        let product = self.product.as_deref().or(detected);
+        let (player_id, player_member) = self.player(&record, product, message.key)?;
+        let (event_time_ms, time_member) = self.time(&record, product, message.time_ms)?;
+        let (event_type, type_member) = self.event_type(&record, product)?;
         let id = self.event_id.as_ref().and_then(|path| Some((path, path.lookup(line, &self.members)?)));
         let id = id.filter(|(_, found)| found.value().kind != Kind::Null);
         let event_id = id.map(|(path, found)| id_of(Role::EventId, path, found.value(), false)).transpose()?;
+
+        let reads_sinks = self.detects_fields && (self.detects_products || product.is_some());
+        if let Some((id, properties)) = reads_sinks.then(|| envelope::of_sink(line, &self.members)).flatten() {
+            return Ok(Event { player_id, event_time_ms, event_type, properties, event_id: event_id.unwrap_or(id) });
+        }
         let mut properties = mapping::properties(line, &self.members, [player_member, time_member, type_member])?;
-        if !self.envelopes.is_empty() {
+        if let Some(product) = product {
             let bytes_max = EVENT_BYTES_MAX.saturating_sub(player_id.len() + event_type.len());
             let bytes_max = bytes_max.min(GROWTH_MAX * line.len());
-            envelope::copy_keys(&mut properties, bytes_max, &self.envelopes, line, &self.members);
+            envelope::copy_keys(&mut properties, bytes_max, &product.envelopes, line, &self.members);
         }
+        let event_id = event_id.or_else(|| product.filter(|_| self.event_id.is_none())?.event_id(&record));
         Ok(Event { player_id, event_time_ms, event_type, properties, event_id: event_id.unwrap_or_default() })
     }
 
-    /// Returns the role's first specified field with a value, or else one that is empty. `None` if none is specified.
-    fn specified<'a>(&self, role: Role, line: &'a str) -> Result<Option<(&FieldPath, Found<'a>)>, BadLine> {
-        let paths = &self.fields[role as usize];
-        let Some(main) = paths.first() else { return Ok(None) };
-        let present = paths.iter().filter_map(|path| Some((path, path.lookup(line, &self.members)?)));
-        let best = present.min_by_key(|(_, found)| found.is_empty());
-        best.map(Some).ok_or_else(|| BadLine::Missing { role, field: main.name().to_owned() })
+    /// Returns the field that an option or the product specifies for a role, or `None` if neither does.
+    fn specified<'a>(
+        &'a self,
+        role: Role,
+        record: &Record<'a>,
+        product: Option<&'a Product>,
+    ) -> Result<Option<Located<'a>>, BadLine> {
+        let (main, located) = match (&self.fields[role as usize], product) {
+            (Some(path), _) => (path, path.lookup(record.line, record.members).map(|found| (path, found))),
+            (None, Some(product)) => {
+                (&product.fields[role as usize][0].path, record.best(&product.fields[role as usize]))
+            }
+            (None, None) => return Ok(None),
+        };
+        located.map(Some).ok_or_else(|| BadLine::Missing { role, field: main.name().to_owned() })
     }
 
     /// Returns the player id and the index of the member that it was taken from.
-    fn player(&self, line: &str, key: Option<&[u8]>) -> Result<(String, Option<usize>), BadLine> {
+    fn player<'a>(
+        &'a self,
+        record: &Record<'a>,
+        product: Option<&'a Product>,
+        key: Option<&[u8]>,
+    ) -> Result<(String, Option<usize>), BadLine> {
         let other = |reason: &str| BadLine::Other(reason.to_owned());
-        let specified = self.specified(Role::Player, line);
-        if self.has_pseudo_players && !matches!(&specified, Ok(Some((_, found))) if !found.is_empty()) {
-            return Ok((pseudo_player(line, &self.members), None));
+        let pseudo = || Ok((pseudo_player(record.line, record.members), None));
+        let key = key.filter(|key| !key.is_empty());
+        let specified = self.specified(Role::Player, record, product);
+        let has_pseudo_players = product.is_some_and(|product| product.name == AWS);
+        if has_pseudo_players && !matches!(&specified, Ok(Some((_, found))) if !found.is_empty()) {
+            return pseudo();
         }
-        let (path, found) = match (specified?, key.filter(|key| !key.is_empty())) {
-            (Some(found), _) => found,
+        let (path, found) = match (specified?.or_else(|| record.player(key.is_some())), key) {
+            (Some(located), _) => match product.map(|product| product.player_of_entity(record, located.clone())) {
+                Some(None) => return pseudo(),
+                player => player.flatten().unwrap_or(located),
+            },
             (None, Some(key)) => {
                 let key = std::str::from_utf8(key).map_err(|_| other("the key is not UTF-8, so it is no player id"))?;
                 // Small binary integers, such as those of Kafka's `LongSerializer`, are valid UTF-8.
@@ -196,28 +231,31 @@ impl MessageMapper {
                 return Ok((key.to_owned(), None));
             }
             (None, None) => {
-                let missing =
-                    || other("no player: the record has no key and no field player_id (see the option player)");
-                (&self.default_player, self.default_player.lookup(line, &self.members).ok_or_else(missing)?)
+                return Err(other("no player: the record has no key and no field player_id (see the option player)"));
             }
         };
         Ok((id_of(Role::Player, path, found.value(), false)?, found.member))
     }
 
-    fn event_type(&self, line: &str) -> Result<(String, Option<usize>), BadLine> {
-        let found = self.specified(Role::Type, line)?.or_else(|| {
-            let mut present =
-                self.default_types.iter().filter_map(|path| Some((path, path.lookup(line, &self.members)?)));
-            present.find(|(_, found)| !found.is_empty() && found.value().string().is_some())
-        });
-        match found {
+    fn event_type<'a>(
+        &'a self,
+        record: &Record<'a>,
+        product: Option<&'a Product>,
+    ) -> Result<(String, Option<usize>), BadLine> {
+        match self.specified(Role::Type, record, product)?.or_else(|| record.event_type()) {
             Some((path, found)) => Ok((text_of(Role::Type, path, found.value())?.into_owned(), found.member)),
             None => Ok((self.constant_type.clone(), None)),
         }
     }
 
-    fn time(&self, line: &str, default_ms: i64) -> Result<(i64, Option<usize>), BadLine> {
-        let Some((path, found)) = self.specified(Role::Time, line)? else { return Ok((default_ms, None)) };
+    fn time<'a>(
+        &'a self,
+        record: &Record<'a>,
+        product: Option<&'a Product>,
+        default_ms: i64,
+    ) -> Result<(i64, Option<usize>), BadLine> {
+        let located = self.specified(Role::Time, record, product)?.or_else(|| record.time(&self.format));
+        let Some((path, found)) = located else { return Ok((default_ms, None)) };
         let invalid = |problem: &str| {
             BadLine::Other(format!("time field {} is {}, {problem}", path.name(), shown(found.value().text)))
         };
@@ -228,7 +266,13 @@ impl MessageMapper {
             TimeUnitOption::Auto => unit_of(path.name(), &text).map_err(invalid)?,
         };
         let time_ms = match (unit, self.zone) {
-            (TimeUnit::Rfc3339, zone) => self.format.milliseconds_in(zone, &text),
+            (TimeUnit::Rfc3339, zone) => {
+                let is_date = self.detects_fields && self.format.date(&text).is_some();
+                let clock = is_date.then(|| record.clock(path.name())).flatten();
+                // A source spells the options of the import with underscores.
+                let reworded = |problem: &str| invalid(&problem.replace("--time-", "time_"));
+                Some(self.format.milliseconds_in(zone, &text, clock.as_deref()).map_err(reworded)?)
+            }
             // Ticks have no zone of their own: those of `DateTime.Now` are local.
             (TimeUnit::Ticks, Some(zone)) if utc_ticks(&text).is_none() => {
                 unit.milliseconds(&text).and_then(|local_ms| zone.utc_ms(local_ms))
@@ -263,8 +307,13 @@ mod tests {
 
     type Options<'a> = &'a [(&'a str, &'a str)];
 
+    /// Maps as a source from before cluster version 5 does.
     fn map(options: Options<'_>, key: Option<&str>, value: &str) -> Result<String, String> {
-        let mut mapper = MessageMapper::new(options.iter().copied(), "topic")?;
+        map_with(false, options, key, value)
+    }
+
+    fn map_with(detects: bool, options: Options<'_>, key: Option<&str>, value: &str) -> Result<String, String> {
+        let mut mapper = MessageMapper::new(options.iter().copied(), "topic", detects)?;
         let message = Message { key: key.map(str::as_bytes), value: Some(value.as_bytes()), time_ms: 7 };
         let Event { player_id, event_time_ms, event_type, properties, event_id } =
             mapper.map(message).map_err(|error| error.to_string())?;
@@ -308,6 +357,47 @@ mod tests {
         for (options, key, value, expected) in table {
             assert_eq!(map(options, key, value).as_deref(), Ok(expected), "{options:?} {value}");
         }
+    }
+
+    #[test]
+    fn the_fields_of_a_record_precede_its_key_and_timestamp() {
+        let delivered = r#"{"id":"i","game":"g","player_id":"a","event_time":"2025-03-01T10:00:00.000Z","event_type":"b","properties":{"id":1,"game":null},"ingest_time":"2026-01-01T00:00:00.000Z"}"#;
+        let character =
+            r#"{"EventName":"b","EntityId":"c","EntityType":"character","PlayerId":"a","Timestamp":1740823200}"#;
+        for (value, expected) in [
+            (r#"{"player_id":"a","ts":1740823200,"type":"b"}"#, "a 1740823200000 b {}"),
+            (r#"{"UserID":7,"eventTime":"2025-03-01 10:00","eventName":"b"}"#, "7 1740823200000 b {}"),
+            (r#"{"user":{"id":"a"},"time":12.5}"#, r#"a 7 topic {"user":{"id":"a"},"time":12.5}"#),
+            (r#"{"uid":"a","date":"2025-03-01","time":"10:00"}"#, r#"a 1740823200000 topic {"time":"10:00"}"#),
+            (r#"{"device_id":"d","name":"sword"}"#, r#"k 7 topic {"device_id":"d","name":"sword"}"#),
+            (r#"{"user_id":null,"device_id":"d"}"#, r#"d 7 topic {"user_id":null}"#),
+            (r#"{"user_id":"a","type":"track","event":"Level Won"}"#, r#"a 7 Level Won {"type":"track"}"#),
+            (
+                r#"{"userId":"a","type":"page","messageId":"m","sentAt":1740823200}"#,
+                r#"a 1740823200000 page {"messageId":"m"}m"#,
+            ),
+            (character, r#"a 1740823200000 b {"EntityId":"c","EntityType":"character"}"#),
+            (delivered, r#"a 1740823200000 b {"id":1,"game":null}i"#),
+        ] {
+            assert_eq!(map_with(true, &[], Some("k"), value).as_deref(), Ok(expected), "{value}");
+        }
+        assert_eq!(map_with(true, &[("from", "galoo")], None, delivered), map_with(true, &[], None, delivered));
+        for time in [r#""yesterday""#, r#""01/02/2026""#, "5"] {
+            let error = map_with(true, &[], Some("k"), &format!(r#"{{"timestamp":{time}}}"#)).unwrap_err();
+            assert!(error.starts_with("time field timestamp"), "{error}");
+        }
+        assert_eq!(
+            map(&[], Some("k"), r#"{"player_id":"a","ts":1}"#).unwrap(),
+            r#"k 7 topic {"player_id":"a","ts":1}"#
+        );
+    }
+
+    #[test]
+    fn a_compressed_value_is_decompressed_up_to_the_limit() {
+        let mapper = MessageMapper::new([], "topic", true).unwrap();
+        let decompressed = |bytes| mapper.decompress(&zstd::encode_all(&vec![b' '; bytes][..], 1).unwrap()).unwrap();
+        assert_eq!([decompressed(9).len(), decompressed(1 << 24).len()], [9, LINE_BYTES_MAX + 1]);
+        assert_eq!(mapper.decompress(b"{}"), None);
     }
 
     #[test]

@@ -9,7 +9,7 @@ const TEXT_ENDINGS: &[&str] = &["version", "zipcode", "postcode", "postalcode", 
 pub(crate) const ANONYMOUS: &[&str] =
     &["anonymous_id", "anon_id", "user_pseudo_id", "device_id", "install_id", "installation_id", "visitor_id"];
 
-/// Names of the account ids of game platforms. They are chosen only if no field but `name` suggests a player.
+/// Names of the account ids of game platforms. They are chosen only if no other field suggests a player.
 pub(crate) const PLATFORM: &[&str] = &[
     "steam_id",
     "steam_id_64",
@@ -40,7 +40,6 @@ const PLAYER: &[&[&str]] = &[
     &["uid", "account_id", "account", "actor", "actor_id", "distinct_id", "player_uuid", "user_uuid", "customer_id"],
     &["username", "player_name"],
     ANONYMOUS,
-    &["name"],
 ];
 
 const TIME: &[&[&str]] = &[
@@ -90,6 +89,17 @@ pub(crate) fn tier(role: Role, name: &str) -> Option<usize> {
 /// Returns the role that a column's name suggests.
 pub fn role_of(name: &str) -> Option<Role> {
     Role::ALL.into_iter().find(|role| tier(*role, name).is_some())
+}
+
+/// Returns whether a column's name says that it has ids.
+pub(crate) fn is_id_column(name: &str) -> bool {
+    name.to_lowercase().ends_with("_id") || name.ends_with("Id") || name == "id"
+}
+
+/// Returns the names of the fields that may have the time of day for the field `date`.
+pub(crate) fn clocks(date: &str) -> impl Iterator<Item = String> {
+    let usual = ["time", "event_time", "time_of_day", "clock", "time_utc", "local_time", "hour"];
+    usual.into_iter().map(str::to_owned).chain([loose(date).replace("date", "time")])
 }
 
 /// Returns whether a column has text even where that looks like a number.

@@ -12,8 +12,18 @@ use walkdir::WalkDir;
 pub const FILES_MAX: usize = 1_000_000;
 
 /// The endings of files that accompany exports, or that an import writes.
-const SKIPPED_ENDINGS: &[&str] =
-    &[".rejected.ndjson", ".tmp", ".crc", ".md", "manifest.json", "thumbs.db", "desktop.ini"];
+const SKIPPED_ENDINGS: &[&str] = &[
+    ".rejected.ndjson",
+    ".tmp",
+    ".crc",
+    ".md5",
+    ".md",
+    "manifest.json",
+    "manifest-files.json",
+    "manifest-summary.json",
+    "thumbs.db",
+    "desktop.ini",
+];
 
 /// Why the files cannot be listed.
 #[derive(Debug, thiserror::Error)]

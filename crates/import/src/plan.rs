@@ -2,8 +2,8 @@
 //!
 //! The options come first, then a recognized [product](crate::vendor), then the [basic rules](crate::detect), and then
 //! a wider list of names. Where the basic rules succeed, their choice stands and a rival field causes a warning. The
-//! exceptions are exports in which they would take `name` for the player, or a message class such as `track` for the
-//! event type, and inputs that have an account id beside `name`. Where they fail, a rival field is an error.
+//! exception is a message class such as `track`, which they would take for the event type. Where they fail, a rival
+//! field is an error.
 
 mod times;
 
@@ -14,6 +14,7 @@ use crate::{
     aliases::{AliasEvent, AliasRule},
     detect::{DetectError, Detection, FieldReason, MappingOptions, detect, nearly_all, text_fits},
     fields::{FieldPath, Fields, Found, Role},
+    json::Members,
     mapping::{shown, time_text},
     names, repair,
     sample::Sample,
@@ -21,8 +22,8 @@ use crate::{
     time_zone::Zone,
     timestamp::TimeUnit,
     vendor::{
-        AWS, MIXPANEL, MIXPANEL_DEVICE_PREFIX, MIXPANEL_LOGIN_FIELDS, PLAYFAB, PLAYFAB_ENTITY_TYPES, VENDORS, Vendor,
-        VendorOption, names_in_files,
+        AWS, MIXPANEL, MIXPANEL_DEVICE_PREFIX, MIXPANEL_LOGIN_FIELDS, PLAYFAB, PLAYFAB_ENTITY_TYPES, PLAYFAB_OWNER,
+        VENDORS, Vendor, VendorOption, names_in_files,
     },
 };
 
@@ -116,10 +117,14 @@ pub struct Plan {
     pub(crate) aliases: Option<AliasRule>,
     /// The fields that say whether a PlayFab event is about a player.
     pub(crate) entity_types: Vec<FieldPath>,
+    /// The field with the player of a PlayFab character.
+    pub(crate) character_owner: FieldPath,
     /// The error to report if no line has the field of `--id-field`. `None` unless the sample lacks that field.
     pub(crate) absent_id: Option<DetectError>,
     /// Whether the input is CSV, which a spreadsheet may have saved.
     pub is_table: bool,
+    /// Whether a line in the format of sinks gives back its original event.
+    pub(crate) reads_sinks: bool,
     /// Whether the lines are the elements of a JSON document.
     pub(crate) is_framed: bool,
 }
@@ -134,7 +139,7 @@ impl Plan {
             Err(error @ DetectError::FieldName(_)) => return Err(error),
             other => other.ok(),
         };
-        let sample = Sample::new(lines);
+        let sample = Sample::new(lines, &Members::default());
         let mut planner = Planner {
             options,
             sample: &sample,
@@ -179,7 +184,8 @@ impl Plan {
             sample.resolve(name).filter(|_| !name.ends_with('*')).unwrap_or_else(|| FieldPath::from_name(name))
         };
         let has_entities = vendor.is_some_and(|vendor| vendor.name == PLAYFAB);
-        let entity_types = PLAYFAB_ENTITY_TYPES.0.iter().filter(|_| has_entities).map(|name| resolved(name)).collect();
+        let entity_types = PLAYFAB_ENTITY_TYPES.iter().filter(|_| has_entities).map(|name| resolved(name)).collect();
+        let character_owner = resolved(PLAYFAB_OWNER);
         let fields = Fields {
             player: player.name().to_owned(),
             time: time.name().to_owned(),
@@ -198,8 +204,10 @@ impl Plan {
             export_ids,
             aliases,
             entity_types,
+            character_owner,
             absent_id,
             is_table,
+            reads_sinks: options.vendor != VendorOption::None,
             is_framed: lines.first().is_some_and(|line| repair::opens_frame(&String::from_utf8_lossy(line))),
         })
     }
@@ -332,7 +340,6 @@ impl Planner<'_> {
             // A file that has a usual player field of its own is not an export.
             let is_own = |name: &str| {
                 self.options.fields.player_field.is_none()
-                    && name != "name"
                     && !self.is_partition(name)
                     && !vendor.fields[0].iter().any(|field| names::loose(field) == names::loose(name))
             };
@@ -369,7 +376,6 @@ impl Planner<'_> {
         let is_class =
             |found: &Found<'_>| found.value().string().is_some_and(|text| vendor.message_classes.contains(&&*text));
         self.options.vendor == VendorOption::Auto
-            && name != "name"
             && !self.is_partition(name)
             && !(role == Role::Type && Chain::of(name).values(self.sample).iter().any(is_class))
     }
@@ -395,6 +401,11 @@ impl Planner<'_> {
                     Chain { paths: names.map(|name| FieldPath::from_name(name)).collect(), main: 0 }
                 }
                 None if role == Role::Player => self.player_by_name()?,
+                None if role == Role::Type
+                    && let Some(chain) = self.tracked_event() =>
+                {
+                    chain
+                }
                 None => self.by_name(role)?,
             };
             let lines = self.count_valid(role, &chain);
@@ -404,37 +415,30 @@ impl Planner<'_> {
         Ok((chain, why))
     }
 
-    /// Chooses the player field by its name. An id takes precedence over `name`, which players can change and share.
+    /// Chooses the player field by its name, or else the id of a platform's account.
     fn player_by_name(&mut self) -> Result<Chain, DetectError> {
         let warnings_before = self.warnings.len();
         let account = self.account_id();
         let chain = match self.by_name(Role::Player) {
-            Ok(chain) => chain,
             Err(error @ DetectError::Unknown { .. }) => return account.ok_or(error),
-            Err(error) => return Err(error),
+            other => other?,
         };
-        let name = names::loose(chain.name());
-        let (chain, doubt) = match account {
-            Some(account) if name == "name" => {
-                self.warnings.truncate(warnings_before);
-                let doubt =
-                    format!("{} may be a display name, so the player field is {}", chain.name(), account.name());
-                (account, doubt)
-            }
-            Some(account) if name.ends_with("name") => {
-                let doubt = format!("player field {} may be a display name, unlike {}", chain.name(), account.name());
-                (chain, doubt)
-            }
-            None if name == "name" => {
-                let doubt = format!("player field {} may be a display name", chain.name());
-                (chain, doubt)
-            }
-            _ => return Ok(chain),
-        };
-        if self.warnings.len() == warnings_before {
-            self.warnings.push(format!("{doubt}; specify --player-field to choose"));
+        let is_name = names::loose(chain.name()).ends_with("name") && self.warnings.len() == warnings_before;
+        if let Some(account) = account.filter(|_| is_name) {
+            let (field, account) = (chain.name(), account.name());
+            self.warnings.push(format!(
+                "player field {field} may be a display name, unlike {account}; specify --player-field to choose"
+            ));
         }
         Ok(chain)
+    }
+
+    /// Returns the fields `event` and `type` if the latter has Segment's class `track`, which names no event.
+    fn tracked_event(&self) -> Option<Chain> {
+        let [event, class] = ["event", "type"].map(|name| self.sample.resolve(name));
+        let (event, class) = (event?, class?);
+        let is_tracked = self.sample.values(&class).flatten().any(|found| found.value().text == r#""track""#);
+        is_tracked.then(|| Chain { paths: vec![event, class], main: 0 })
     }
 
     /// Returns the best field that has the name of an account id and is valid in nearly all lines.
@@ -557,7 +561,7 @@ impl Planner<'_> {
         };
         let mut pairs = self.sample.values(&first.paths[0]).zip(self.sample.values(&second.paths[0]));
         // Anonymous ids complement each other.
-        !(role == Role::Player && first.paths.iter().any(|path| path.name() == second.name()) && first.name() != "name")
+        !(role == Role::Player && first.paths.iter().any(|path| path.name() == second.name()))
             && pairs.any(|(left, right)| {
                 meaning(first, left).zip(meaning(second, right)).is_some_and(|(left, right)| left != right)
             })

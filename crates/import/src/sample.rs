@@ -1,6 +1,9 @@
 //! The first lines of an input, parsed so that fields can be looked up by name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use crate::{
     detect::{FIELDS_SEEN_MAX, FieldsSeen, SAMPLE_LINES_MAX},
@@ -25,10 +28,11 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    pub(crate) fn new(texts: &[&[u8]]) -> Self {
+    /// Parses the lines that a copy of `empty` accepts.
+    pub(crate) fn new(texts: &[&[u8]], empty: &Members) -> Self {
         let (mut lines, mut paths, mut seen) = (Vec::new(), BTreeSet::new(), Vec::new());
         for text in texts.iter().take(SAMPLE_LINES_MAX).filter_map(|text| std::str::from_utf8(text).ok()) {
-            let mut members = Members::default();
+            let mut members = empty.clone();
             let Ok(repaired) = repair::read(text, &mut members) else { continue };
             let line = repaired.map_or_else(|| text.to_owned(), |repaired| repaired.text);
             for member in members.list() {
@@ -51,6 +55,13 @@ impl Sample {
     /// Returns the number of lines.
     pub(crate) fn len(&self) -> usize {
         self.lines.len()
+    }
+
+    /// Returns the name and the value of each top-level member of each line.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (Cow<'_, str>, Value<'_>)> {
+        self.lines
+            .iter()
+            .flat_map(|(line, all)| all.list().iter().map(|member| (member.name(line), member.value(line))))
     }
 
     /// Returns the paths that equal `name` apart from case and punctuation.

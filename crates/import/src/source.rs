@@ -178,6 +178,7 @@ pub struct Source {
     unread: Range<usize>,
     /// The first bytes of an overlong line.
     long_head: Vec<u8>,
+    line_bytes_max: usize,
     line_last: u64,
     ended: End,
 }
@@ -277,9 +278,15 @@ impl Source {
             buffer: Vec::new(),
             unread: 0..0,
             long_head: Vec::new(),
+            line_bytes_max: LINE_BYTES_MAX,
             line_last: 0,
             ended: End::NotYet,
         })
+    }
+
+    /// Allows lines of up to `line_bytes_max` bytes instead of [`LINE_BYTES_MAX`].
+    pub(crate) fn with_line_bytes_max(self, line_bytes_max: usize) -> Source {
+        Source { line_bytes_max, ..self }
     }
 
     /// Returns the input's base name, or `standard input`.
@@ -346,11 +353,11 @@ impl Source {
                 let line = self.unread.start..self.unread.start + searched + offset;
                 self.unread.start = line.end + 1;
                 self.line_last += 1;
-                return Ok(Some(classify(&self.buffer[line])));
+                return Ok(Some(classify(&self.buffer[line], self.line_bytes_max)));
             }
             searched = unread.len();
             // Allow one extra byte, which may be the CR of a CRLF.
-            if searched > LINE_BYTES_MAX + 1 {
+            if searched > self.line_bytes_max + 1 {
                 return self.skip_long_line().map(Some);
             }
             if !self.fill()? {
@@ -369,7 +376,7 @@ impl Source {
         }
         self.ended = End::InsideLine;
         self.line_last += 1;
-        Some(classify(&self.buffer[line]))
+        Some(classify(&self.buffer[line], self.line_bytes_max))
     }
 
     /// Skips the rest of a line that already exceeds the limit, and retains its head.
@@ -479,10 +486,10 @@ fn read_prefix(decoded: &mut Decoded) -> (Vec<u8>, Option<io::Error>) {
 }
 
 /// Classifies a line, given without its LF.
-fn classify(line: &[u8]) -> Line<'_> {
+fn classify(line: &[u8], bytes_max: usize) -> Line<'_> {
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let bytes = line.len() as u64;
-    if line.len() > LINE_BYTES_MAX {
+    if line.len() > bytes_max {
         Line::TooLong { head: &line[..LINE_HEAD_BYTES], bytes }
     } else if line.iter().all(|byte| matches!(byte, b' ' | b'\t' | b'\r')) {
         Line::Blank { bytes }

@@ -1,15 +1,51 @@
-use galoo_proto::value::Cell;
+use galoo_proto::{
+    limits::CELL_BYTES_MAX,
+    lossless,
+    value::{Cell, value::Kind},
+};
 use proptest::prelude::*;
 
 use super::*;
+use crate::format::Store;
 
-type Write = Result<(String, Vec<Mutation>), String>;
+type Written = Result<Write, String>;
 
-fn read(text: &str, family: Option<&str>) -> Result<Vec<Write>, SourceError> {
+fn read_with(text: &str, options: &StateOptions) -> Result<Vec<Written>, SourceError> {
     let source = Source::from_reader("input", Box::new(std::io::Cursor::new(text.to_owned())), None, None)?;
-    let options = TableOptions { family: family.map(str::to_owned), ..TableOptions::default() };
     let mut input = StateInput::of_source(source, options)?;
     std::iter::from_fn(|| input.next_line().transpose()).map(|line| Ok(line?.write)).collect()
+}
+
+fn read(text: &str, family: Option<&str>) -> Result<Vec<Written>, SourceError> {
+    read_with(text, &StateOptions { family: family.map(str::to_owned), ..StateOptions::default() })
+}
+
+/// Reads a table into the family `p`. Returns its cells as `player qualifier=value`, and its errors after a `!`.
+fn cells_with(text: &str, change: impl FnOnce(&mut StateOptions)) -> String {
+    let mut options = StateOptions { family: Some("p".to_owned()), ..StateOptions::default() };
+    change(&mut options);
+    let mut seen = SeenCells::default();
+    let describe = |written: Written| match written.and_then(|write| seen.add(&write).map(|()| write)) {
+        Err(reason) => format!("!{reason}"),
+        Ok((player, puts)) => puts.iter().fold(player, |text, put| {
+            let Some(Change::Put(value)) = &put.change else { panic!("{put:?}") };
+            let family = if put.family == "p" { String::new() } else { format!("{}:", put.family) };
+            format!("{text} {family}{}={}", put.qualifier, lossless::encode(value))
+        }),
+    };
+    match read_with(text, &options) {
+        Ok(lines) => lines.into_iter().map(describe).collect::<Vec<_>>().join("; "),
+        Err(error) => format!("!{error}"),
+    }
+}
+
+fn cells(text: &str) -> String {
+    cells_with(text, |_| {})
+}
+
+#[track_caller]
+fn assert_fails(found: String, words: &str) {
+    assert!(found.split_once('!').is_some_and(|(_, error)| error.contains(words)), "no {words:?} in {found}");
 }
 
 fn any_kind() -> impl Strategy<Value = Kind> {
@@ -40,7 +76,7 @@ proptest! {
         let found = read(&lossless::cell_line(&player, &cell), None).unwrap();
 
         // The debug form tells -0.0 from 0.0, and has equal NaNs.
-        prop_assert_eq!(format!("{found:?}"), format!("{:?}", [Write::Ok((player, vec![expected]))]));
+        prop_assert_eq!(format!("{found:?}"), format!("{:?}", [Written::Ok((player, vec![expected]))]));
     }
 }
 
@@ -85,4 +121,123 @@ fn a_table_is_refused_if_its_player_or_its_family_is_in_doubt() {
     ] {
         assert!(read(text, family).unwrap_err().to_string().contains(option), "{text}");
     }
+}
+
+#[test]
+fn every_layout_of_the_same_players_gives_the_same_cells() {
+    let item = |id: &str, gold: u8| format!(r#"{{"PK":{{"S":"{id}"}},"Gold":{{"N":"{gold}"}},"x":{{"NULL":true}}}}"#);
+    let document = |id: &str, gold: u8| {
+        format!(r#"{{"name":"projects/x/documents/users/{id}","fields":{{"Gold":{{"integerValue":"{gold}"}}}}}}"#)
+    };
+    for text in [
+        ",user_id,Gold\n0,12,120\n1,13,5\n",
+        "Players, March, all regions\nExported,today\n\nPlayer ID,Gold\n12.0,120\n13.0,5\n",
+        "Report\nid\tGold\r\n12\t120\r\n13\t 5 \r\n",
+        "player, Gold\n12, 120\n13, 5",
+        "{\"id\":12.0,\"Gold\":120,}\n// a comment\n{\"id\":13,\"Gold\":5,\"rate\":NaN}",
+        r#"{"count":2,"players":[{"id":12,"Gold":120},{"id":13,"Gold":5}]}"#,
+        r#"{"12":{"Gold":120},"13":{"Gold":5}}"#,
+        r#"{"guilds":{"g":{"users":{"9":{"Gold":1}}}},"users":{"12":{"Gold":120},"13":{"Gold":5}}}"#,
+        "{\"_id\":{\"$oid\":\"12\"},\"Gold\":{\"$numberInt\":\"120\"}}\n{\"_id\":13,\"Gold\":{\"$numberLong\":\"5\"}}",
+        &format!("{{\"Item\":{}}}\n{{\"Item\":{}}}", item("12", 120), item("13", 5)),
+        &format!(r#"{{"Items":[{},{}],"Count":2}}"#, item("12", 120), item("13", 5)),
+        &format!(r#"{{"documents":[{},{}]}}"#, document("12", 120), document("13", 5)),
+    ] {
+        assert_eq!(cells(text), "12 Gold=120; 13 Gold=5", "{text}");
+    }
+    let saves = r#"{"saves":[{"id":12,"Gold":120}]}"#;
+    assert_fails(cells(saves), "--rows-field");
+    assert_eq!(cells_with(saves, |options| options.rows_field = Some("saves".into())), "12 Gold=120");
+}
+
+#[test]
+fn nested_values_and_cells_that_look_like_names_are_values() {
+    for (text, expected) in [
+        (
+            r#"{"user_id":"a","friends":[{"user_id":"k","type":"x","at":1740823200}]}"#,
+            r#"a friends=[{"user_id":"k","type":"x","at":1740823200}]"#,
+        ),
+        ("{\n\"id\": \"a\",\n\"data\": [{\"id\": \"sword\"}]\n}", r#"a data=[{"id":"sword"}]"#),
+        (r#"{"id":"g","players":[{"id":"a"}]}"#, r#"g players=[{"id":"a"}]"#),
+        (",user,role,kind\n0,a,player,event\n", r#"a role="player" kind="event""#),
+        ("id,tags\na,a|b|c|user_id2\nb,x|y|z\n", r#"a tags="a|b|c|user_id2"; b tags="x|y|z""#),
+        ("id\tstars\na\t[3, 2, 3]\n", "a stars=[3, 2, 3]"),
+    ] {
+        assert_eq!(cells(text), expected, "{text}");
+    }
+    for text in [
+        r#"{"nick":"a","items":[{"id":"sword"}]}"#,
+        r#"{"profile":{"nick":"a"},"stats":{"xp":1}}"#,
+        "nick,lang\na,id\n",
+    ] {
+        assert_fails(cells(text), "--player-field");
+    }
+    let wide: String = (0..3_000).map(|n| format!(",\"k{n}\":1")).collect();
+    assert_eq!(cells(&format!("{{\"id\":1{wide}}}")).matches('=').count(), 3_000);
+}
+
+#[test]
+fn text_stays_as_it_is_and_a_doubt_names_its_option() {
+    let text =
+        "id,steam_id,nick,save\nTotal,76561198000000001,null,\\x00ff\nsum,76561198000000002, xX ,\\x\nc,\\N,[1],\n";
+    let expected = r#"Total steam_id="76561198000000001" nick="null" save={"$bytes":"AP8="}; sum steam_id="76561198000000002" nick=" xX " save={"$bytes":""}; c nick="[1]""#;
+    assert_eq!(cells(text), expected);
+    for (text, words) in [
+        ("id,nick\na,1337\nb,42\nc,cy\n", "--type nick=string"),
+        ("id,nick\na,NULL\n", "--null NULL"),
+        ("id,gold,gold\na,1,2\n", "twice"),
+        ("id,gold\n7.65612E+15,1\n", "scientific notation"),
+        ("id,guild_id\na,7.65612E+15\n", "scientific notation"),
+        ("id,gold\na,1\nb,2\nTotal,3\n", "is no player"),
+        ("id,gold\na,1\nb,2\na,3\n", "given twice"),
+        (r#"{"id":"a","gold":1,"gold":2}"#, "given twice"),
+    ] {
+        assert_fails(cells(text), words);
+    }
+
+    let typed = |text, types: &[&str]| {
+        cells_with(text, |options| options.types = types.iter().map(|given| given.parse().unwrap()).collect())
+    };
+    assert_eq!(
+        typed("id,a,b,c,d_id\nx,7,1,1,07\n", &["a=string", "b=bool", "c=float", "d_id=int"]),
+        r#"x a="7" b=true c=1.0 d_id=7"#
+    );
+    assert_eq!(
+        typed(r#"{"id":1,"a":18446744073709551616,"b":"[1]","c":2.0}"#, &["a=string", "b=json", "c=int"]),
+        r#"1 a="18446744073709551616" b=[1] c=2"#
+    );
+    assert_fails(typed("id,a\nx,1.5\n", &["a=int"]), "not of the type int");
+    assert_fails(typed("id,a\nx,1\n", &["b=int"]), "--type names");
+    let of_strings = |options: &mut StateOptions| drop(options.family_kinds.insert("p".into(), ValueKind::String));
+    assert_eq!(cells_with("id,nick,q:n\na,1337,1\n", of_strings), r#"a nick="1337" q:n=1"#);
+    assert_eq!(cells_with("id,nick\na,NULL\n", |options| options.null = Some("NULL".into())), "a");
+}
+
+#[test]
+fn the_qualifier_comes_from_a_column() {
+    let by = |text, qualifiers: &[&str], value: Option<&str>| {
+        cells_with(text, |options| {
+            options.qualifier_fields = qualifiers.iter().map(|name| (*name).to_owned()).collect();
+            options.value_field = value.map(str::to_owned);
+        })
+    };
+    let items = "player_id,item,count\nann,sword,1\nann,potion,3\n";
+    assert_fails(cells(items), "--qualifier-field");
+    assert_eq!(by(items, &["item"], None), "ann sword=1; ann potion=3");
+    assert_eq!(by("user_id,friend\nann,7\nann,8\n", &["friend"], None), "ann 7=true; ann 8=true");
+    let nakama = "collection,key,user_id,value,read\nsaves,one,ann,\"{\"\"a\"\": 1}\",1\n";
+    assert_eq!(by(nakama, &["collection", "key"], Some("value")), r#"ann saves:one={"a": 1}"#);
+    assert_eq!(by(nakama, &["key"], None), r#"ann one={"collection":"saves","value":{"a": 1},"read":1}"#);
+    assert_eq!(cells("player_id,family,qualifier,value\nann,bag,gold,5\n"), "ann bag:gold=5");
+    assert_fails(by(items, &["itme"], None), "--qualifier-field names");
+}
+
+#[test]
+fn backslashes_escape_quotes_as_cqlsh_writes_them() {
+    let text = "id,save\na,{\\\"zone\\\": 1}\nb,\"{\\\"zone\\\": 1, \\\"x\\\": \\\"y\\\"}\"\n";
+    assert_eq!(cells(text), r#"a save={"zone": 1}; b save={"zone": 1, "x": "y"}"#);
+    let text = "id,note,blob\na,\"C:\\\\\\\\new, \\\"x\\\"\\\\nbye\\\\xa0\",0x00ff\n";
+    let expected = "a note=\"C:\\\\new, \\\"x\\\"\\nbye\u{a0}\" blob={\"$bytes\":\"AP8=\"}";
+    assert_eq!(cells_with(text, |options| options.format.store = Store::Cassandra), expected);
+    assert_eq!(cells("id,path,n\na,\"C:\\dir\\\",1\n"), r#"a path="C:\\dir\\" n=1"#);
 }

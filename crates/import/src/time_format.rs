@@ -1,12 +1,12 @@
 //! Parses the spellings of times that spreadsheets, databases and programming languages write, and `--time-format`.
 //!
 //! [`crate::timestamp`] handles numbers and RFC 3339. A date such as `01/02/2025` is read only if the order of day and
-//! month is known. A zone abbreviation other than UTC and GMT is invalid, because most have several meanings.
+//! month is known. Most zone abbreviations have several meanings, so the import's time zone must use the one in a time.
 
 use std::str::FromStr;
 
 use chrono::{
-    NaiveDate, NaiveDateTime, NaiveTime, Weekday,
+    DateTime, NaiveDate, NaiveDateTime, NaiveTime, Weekday,
     format::{Parsed, StrftimeItems},
 };
 
@@ -80,18 +80,46 @@ impl FromStr for TimeFormat {
 }
 
 impl TimeFormat {
-    /// Parses a time into milliseconds since the Unix epoch. A time without an offset is UTC.
+    /// Parses a time into milliseconds since the Unix epoch, for detection. Without an offset, it counts as UTC.
     pub(crate) fn milliseconds(&self, text: &str) -> Option<i64> {
-        self.milliseconds_in(None, text)
+        self.read(text).map(|reading| reading.time_ms)
     }
 
-    /// Like [`TimeFormat::milliseconds`], but a time without an offset is in `zone`, if there is one.
-    pub(crate) fn milliseconds_in(&self, zone: Option<Zone>, text: &str) -> Option<i64> {
-        let Reading { time_ms, has_offset } = self.read(text)?;
-        zone.filter(|_| !has_offset).map_or(Some(time_ms), |zone| zone.utc_ms(time_ms))
+    /// Returns the date of a time that is midnight.
+    pub(crate) fn date(&self, text: &str) -> Option<NaiveDate> {
+        let time = DateTime::from_timestamp_millis(self.milliseconds(text)?)?;
+        (time.time() == NaiveTime::MIN).then(|| time.date_naive())
     }
 
-    fn read(&self, text: &str) -> Option<Reading> {
+    /// Parses a time into milliseconds since the Unix epoch. One without an offset is in `zone`, or else in UTC. If it
+    /// is only a date, `clock` may have its time of day.
+    ///
+    /// # Errors
+    /// The end of a sentence that says why the time is invalid.
+    pub(crate) fn milliseconds_in(
+        &self,
+        zone: Option<Zone>,
+        text: &str,
+        clock: Option<&str>,
+    ) -> Result<i64, &'static str> {
+        const INVALID: &str = "which is not a valid time in the expected format (see --time-format)";
+        if let Some(clock) = clock
+            && let Some(date) = self.date(text)
+        {
+            return Self::Auto.milliseconds_in(zone, &format!("{date} {clock}"), None);
+        }
+        let Reading { time_ms, offset } = self.read(text).ok_or(INVALID)?;
+        let zone = match offset {
+            Offset::Applied => None,
+            Offset::Absent => zone,
+            Offset::Abbreviated(name) => Some(zone.and_then(|zone| zone.abbreviated(name, time_ms)).ok_or(
+                "whose zone abbreviation needs a --time-zone that uses it, such as America/Los_Angeles for PST",
+            )?),
+        };
+        zone.map_or(Some(time_ms), |zone| zone.utc_ms(time_ms)).ok_or(INVALID)
+    }
+
+    fn read<'t>(&self, text: &'t str) -> Option<Reading<'t>> {
         let ordered = match self {
             Self::Auto => &[],
             Self::DayFirst => DAY_FIRST,
@@ -99,24 +127,43 @@ impl TimeFormat {
             Self::Excel => {
                 let days = text.parse::<f64>().ok().filter(|days| days.is_finite())?;
                 let time_ms = ((days - SERIAL_OF_1970) * 86_400_000.0).round() as i64;
-                return Some(Reading { time_ms, has_offset: false });
+                return Some(Reading { time_ms, offset: Offset::Absent });
             }
             Self::Pattern(pattern) => return by_pattern(text.trim(), pattern),
         };
         let Some(time_ms) = TimeUnit::Rfc3339.milliseconds(text) else { return spelled(text.trim(), ordered) };
         let clock = text.get("2019-01-02".len()..).unwrap_or_default();
-        Some(Reading { time_ms, has_offset: clock.contains(['Z', 'z', '+', '-', '−']) })
+        Some(Reading { time_ms, offset: Offset::applied_if(clock.contains(['Z', 'z', '+', '-', '−'])) })
     }
 }
 
 /// A parsed time.
-struct Reading {
-    /// Milliseconds since the Unix epoch. A time without an offset counts as UTC.
+struct Reading<'a> {
+    /// Milliseconds since the Unix epoch, as if the time were in UTC unless its offset was applied.
     time_ms: i64,
-    has_offset: bool,
+    offset: Offset<'a>,
 }
 
-fn by_pattern(text: &str, pattern: &str) -> Option<Reading> {
+/// What a time says about its zone.
+enum Offset<'a> {
+    Absent,
+    Applied,
+    /// A name such as `PST`.
+    Abbreviated(&'a str),
+}
+
+impl Offset<'_> {
+    fn applied_if(has_offset: bool) -> Self {
+        if has_offset { Self::Applied } else { Self::Absent }
+    }
+}
+
+/// Returns whether `text` starts with a time of day.
+pub(crate) fn is_clock(text: &str) -> bool {
+    NaiveTime::parse_and_remainder(text, "%H:%M").is_ok()
+}
+
+fn by_pattern(text: &str, pattern: &str) -> Option<Reading<'static>> {
     let mut parsed = Parsed::new();
     chrono::format::parse(&mut parsed, text, StrftimeItems::new(pattern)).ok()?;
     if parsed.timestamp().is_none() && parsed.minute().is_none() {
@@ -129,10 +176,10 @@ fn by_pattern(text: &str, pattern: &str) -> Option<Reading> {
     let local_ms = parsed.to_naive_datetime_with_offset(offset_s).ok()?.and_utc().timestamp_millis();
     let names_utc = pattern.ends_with('Z') || pattern.contains("UTC") || pattern.contains("GMT");
     let has_offset = names_utc || parsed.offset().is_some() || parsed.timestamp().is_some();
-    Some(Reading { time_ms: local_ms - i64::from(offset_s) * 1000, has_offset })
+    Some(Reading { time_ms: local_ms - i64::from(offset_s) * 1000, offset: Offset::applied_if(has_offset) })
 }
 
-fn spelled(text: &str, ordered: &[&str]) -> Option<Reading> {
+fn spelled<'t>(text: &'t str, ordered: &[&str]) -> Option<Reading<'t>> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
     }
@@ -148,18 +195,24 @@ fn spelled(text: &str, ordered: &[&str]) -> Option<Reading> {
         let rest = rest.trim_start_matches([' ', ',', 'T', ':', '_']);
         if rest.is_empty() {
             let time_ms = date.and_time(NaiveTime::MIN).and_utc().timestamp_millis();
-            return Some(Reading { time_ms, has_offset: false });
+            return Some(Reading { time_ms, offset: Offset::Absent });
         }
         CLOCKS.iter().find_map(|clock| {
             let (time, zone) = NaiveTime::parse_and_remainder(rest, clock).ok()?;
-            let time_ms = date.and_time(time).and_utc().timestamp_millis() - offset_ms(zone)?;
-            Some(Reading { time_ms, has_offset: !zone.trim().is_empty() })
+            let (local_ms, zone) = (date.and_time(time).and_utc().timestamp_millis(), zone.trim());
+            let is_abbreviation = (3..=5).contains(&zone.len()) && zone.bytes().all(|byte| byte.is_ascii_uppercase());
+            match offset_ms(zone) {
+                Some(offset_ms) => {
+                    Some(Reading { time_ms: local_ms - offset_ms, offset: Offset::applied_if(!zone.is_empty()) })
+                }
+                None => is_abbreviation.then_some(Reading { time_ms: local_ms, offset: Offset::Abbreviated(zone) }),
+            }
         })
     });
     dated.or_else(|| {
         YEAR_LAST.iter().find_map(|format| {
             let time_ms = NaiveDateTime::parse_from_str(text, format).ok()?.and_utc().timestamp_millis();
-            Some(Reading { time_ms, has_offset: format.contains("UTC") })
+            Some(Reading { time_ms, offset: Offset::applied_if(format.contains("UTC")) })
         })
     })
 }

@@ -2,8 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
-use chrono::{DateTime, FixedOffset, TimeDelta, TimeZone};
-use chrono_tz::Tz;
+use chrono::{DateTime, FixedOffset, Offset, TimeDelta, TimeZone};
+use chrono_tz::{OffsetName, Tz};
 
 /// A time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +29,17 @@ impl Zone {
             }
         };
         Some(local_ms - i64::from(offset.local_minus_utc()) * 1000)
+    }
+
+    /// Returns the offset that this zone calls `abbreviation`, such as `PST`, within half a year of a local time.
+    pub(crate) fn abbreviated(self, abbreviation: &str, local_ms: i64) -> Option<Self> {
+        let Self::Named(zone) = self else { return None };
+        let local = DateTime::from_timestamp_millis(local_ms)?.naive_utc();
+        let times = [0, -1, 1, -91, 91, -182, 182]
+            .into_iter()
+            .filter_map(|days| local.checked_add_signed(TimeDelta::days(days)));
+        let mut offsets = times.map(|time| zone.offset_from_utc_datetime(&time));
+        offsets.find(|offset| offset.abbreviation() == Some(abbreviation)).map(|offset| Self::Fixed(offset.fix()))
     }
 }
 

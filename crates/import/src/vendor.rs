@@ -2,13 +2,17 @@
 //!
 //! Each list covers the product's JSON form and its flat CSV or Parquet form. Field names are matched without regard to
 //! case and punctuation. Signatures are matched more strictly, so that ordinary files are not taken for exports.
-//! A field with a leading `+` counts only in files.
+//! A field with a leading `+` does not count for a source from before cluster version 5.
 
 use std::{str::FromStr, sync::LazyLock};
 
 use galoo_proto::Token;
 
-use crate::{fields::FieldPath, json::Members, names::loose};
+use crate::{
+    fields::{FieldPath, Found},
+    json::Members,
+    names::loose,
+};
 
 type Names = &'static [&'static str];
 
@@ -17,7 +21,7 @@ pub(crate) fn names_in_files(names: Names) -> impl Iterator<Item = &'static str>
     names.iter().map(|name| name.strip_prefix('+').unwrap_or(name))
 }
 
-/// Returns those of `names` that count in the records of a topic. A stored source must give the same event for a record
+/// Returns those of `names` that count for a source that detects no fields. It must give the same event for a record
 /// that it reads again, so these cannot grow.
 pub(crate) fn names_in_topics(names: Names) -> impl Iterator<Item = &'static str> {
     names.iter().copied().filter(|name| !name.starts_with('+'))
@@ -54,11 +58,32 @@ pub(crate) const MIXPANEL_DEVICE_PREFIX: &str = "$device:";
 pub(crate) const MIXPANEL_LOGIN_FIELDS: Names = &["properties.$user_id", "user_id"];
 /// The product whose events may be about a title or a group instead of a player.
 pub(crate) const PLAYFAB: &str = "playfab";
-/// The fields with the kind of entity that a PlayFab event is about, and the kinds that belong to a player.
-pub(crate) const PLAYFAB_ENTITY_TYPES: (Names, Names) =
-    (&["Entity.Type", "EntityType"], &["player", "character", "title_player_account", "master_player_account"]);
+/// The fields with the kind of entity that a PlayFab event is about.
+pub(crate) const PLAYFAB_ENTITY_TYPES: Names = &["Entity.Type", "EntityType"];
+/// The field with the player to whom a PlayFab character belongs.
+pub(crate) const PLAYFAB_OWNER: &str = "PlayerId";
 /// Stands for the device's id in a Snowplow event, which is in a list of contexts. [`FieldPath::lookup`] finds it.
 pub(crate) const SNOWPLOW_DEVICE: &str = "contexts.client_session.userId";
+
+/// What the player field of a PlayFab event names.
+pub(crate) enum Entity {
+    Player,
+    Character,
+    /// A title, a group or a server.
+    Other,
+}
+
+impl Entity {
+    /// Classifies an event by the name of its player field and the value of its entity type.
+    pub(crate) fn of(player_field: &str, entity_type: Option<Found<'_>>) -> Self {
+        let Some(found) = entity_type.filter(|_| loose(player_field) == "entityid") else { return Self::Player };
+        match found.value().string().as_deref() {
+            None | Some("" | "player" | "title_player_account" | "master_player_account") => Self::Player,
+            Some("character") => Self::Character,
+            Some(_) => Self::Other,
+        }
+    }
+}
 
 impl Vendor {
     /// Returns the events that link two ids: the event's type, the field of the alias, and that of its player.
@@ -288,7 +313,7 @@ pub(crate) const VENDORS: &[Vendor] = &[
     Vendor {
         name: "galoo",
         signatures: &[&["player_id", "event_type", "event_time_ms", "properties"]],
-        fields: [&["player_id"], &["event_time_ms"], &["event_type"]],
+        fields: [&["player_id"], &["event_time_ms", "+event_time"], &["event_type"]],
         anonymous_ids: &[],
         unique_ids: &["event_id"],
         reusable_ids: &[],

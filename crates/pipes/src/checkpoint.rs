@@ -174,6 +174,11 @@ pub(crate) struct Checkpoint {
     row: Row,
 }
 
+/// Returns the part of a pipe's declaration whose change ends its run.
+pub(crate) fn run_key(pipe: &Pipe) -> (u64, u64, bool) {
+    (pipe.id, pipe.revision, pipe.paused)
+}
+
 impl Checkpoint {
     /// Claims a pipe's row, which fences earlier runs, and reads it.
     pub(crate) async fn load(node: &Arc<Node>, pipe: &Pipe) -> Result<Self, PipeError> {
@@ -219,12 +224,11 @@ impl Checkpoint {
         if checkpoint.row.version == version { Ok(checkpoint) } else { Err(PipeError::Superseded) }
     }
 
-    /// Fails if this node knows that the pipe was paused, resumed or dropped since the run started.
+    /// Fails if this node knows that the pipe was paused, resumed, altered or dropped since the run started.
     pub(crate) fn check_declaration(&self) -> Result<(), PipeError> {
         let meta = self.node.meta();
         let declared = meta.pipe(&self.pipe.game, &self.pipe.name);
-        let is_same =
-            declared.is_some_and(|declared| (declared.id, declared.paused) == (self.pipe.id, self.pipe.paused));
+        let is_same = declared.is_some_and(|declared| run_key(declared) == run_key(&self.pipe));
         if is_same { Ok(()) } else { Err(PipeError::Superseded) }
     }
 

@@ -3,7 +3,7 @@
 //! A batch becomes one file for each UTC day of its event times: `date=YYYY-MM-DD/NAME-PIPE-BATCH.EXTENSION`. The name
 //! depends only on the pipe and the batch, so a retry on any node replaces a file instead of adding one.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io::Write, sync::Arc, time::Duration};
 
 use arrow::{
     array::{ArrayRef, RecordBatch, StringArray, TimestampMillisecondArray},
@@ -11,6 +11,7 @@ use arrow::{
 };
 use async_trait::async_trait;
 use chrono::{DateTime, NaiveDate};
+use flate2::write::GzEncoder;
 use galoo_node::{Node, NodeError};
 use galoo_proto::{
     meta::NodeState,
@@ -37,6 +38,9 @@ const LOCATION_BYTES_MAX: usize = 512;
 /// Checks a sink's settings. The host confines each write to its node's export directory.
 pub(crate) fn check(node: &Node, files: &Files) -> Result<(), NodeError> {
     check_settings(files)?;
+    if files.gzip {
+        node.local().require_version(galoo_proto::ClusterVersion::V5, "a sink that compresses with gzip")?;
+    }
     // A sink moves between nodes, each of which would write to its own export directory.
     let is_cluster = node.meta().nodes().filter(|member| member.state() != NodeState::NodeRemoved).count() > 1;
     if is_cluster && !files.location.starts_with("s3://") && !files.location.starts_with('/') {
@@ -50,7 +54,7 @@ pub(crate) fn check(node: &Node, files: &Files) -> Result<(), NodeError> {
 }
 
 fn check_settings(files: &Files) -> Result<(), NodeError> {
-    let Files { location, format, flush_bytes, flush_ms } = files;
+    let Files { location, format, flush_bytes, flush_ms, gzip } = files;
     let path = location.strip_prefix("s3://").unwrap_or(location);
     let is_plain = !path.contains("//") && !path.split('/').any(|part| matches!(part, "." | ".."));
     let problem = if location.len() > LOCATION_BYTES_MAX {
@@ -59,6 +63,8 @@ fn check_settings(files: &Files) -> Result<(), NodeError> {
         format!("location {location:?} is neither a subdirectory of the export directory nor s3://bucket/prefix")
     } else if Format::try_from(*format).is_err() {
         format!("file format {format} is unknown")
+    } else if *gzip && files.format() != Format::Ndjson {
+        "gzip needs the format ndjson; Parquet files are compressed already".to_owned()
     } else if *flush_bytes > BATCH_BYTES_MAX as u64 {
         format!("flush_bytes is {flush_bytes}, and the limit is {BATCH_BYTES_MAX}")
     } else if *flush_ms > FLUSH_MS_MAX {
@@ -107,6 +113,7 @@ impl Destination for FileSink {
             days.entry(day).or_default().push(event);
         }
         let format = self.files.format();
+        let is_compressed = self.files.gzip;
         for (day, events) in days {
             if self.written.is_some_and(|(written, last_day)| written == number && day <= last_day) {
                 continue;
@@ -114,6 +121,7 @@ impl Destination for FileSink {
             let game = game.clone();
             let encode = move || match format {
                 Format::Parquet => parquet(&game, &events).map(|contents| ("parquet", contents)),
+                Format::Ndjson if is_compressed => Ok(("ndjson.gz", gzip(&ndjson(&game, &events))?)),
                 Format::Ndjson => Ok(("ndjson", ndjson(&game, &events))),
             };
             let encoded = tokio::task::spawn_blocking(encode).await.map_err(Retry::new)?;
@@ -128,6 +136,12 @@ impl Destination for FileSink {
 
 fn ndjson(game: &str, events: &[SinkEvent]) -> Vec<u8> {
     events.iter().map(|event| event.json(game) + "\n").collect::<String>().into_bytes()
+}
+
+fn gzip(text: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(text)?;
+    encoder.finish()
 }
 
 fn parquet(game: &str, events: &[SinkEvent]) -> Result<Vec<u8>, ParquetError> {
@@ -234,6 +248,7 @@ mod tests {
         }
         let limits = [
             Files { format: 2, ..at("a") },
+            Files { gzip: true, ..at("a") },
             Files { flush_bytes: (64 << 20) + 1, ..at("a") },
             Files { flush_ms: FLUSH_MS_MAX + 1, ..at("a") },
         ];

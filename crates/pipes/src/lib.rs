@@ -41,8 +41,8 @@ pub use self::{
     host::{FailureKind, Host, Occurrence, QueryLimits, QueryRows, RunFailure, RunOutput},
     journal::{DeadLetter, Pages},
     manage::{
-        alert_history, alert_history_pages, create, dead_letter_pages, dead_letters, drop_pipe, schedule_history_pages,
-        set_paused, statuses,
+        alert_history, alert_history_pages, alter, create, dead_letter_pages, dead_letters, drop_pipe,
+        schedule_history_pages, set_paused, statuses,
     },
     replay::replay_dead_letters,
     runner::run,

@@ -58,6 +58,7 @@ pub async fn create(node: &Arc<Node>, mut pipe: Pipe) -> Result<Pipe, NodeError>
 }
 
 async fn prepare_source(node: &Arc<Node>, source: &mut Source) -> Result<(), NodeError> {
+    source.detects_fields = node.local().cluster_version() >= galoo_proto::ClusterVersion::V5;
     source::check(source)?;
     let topic = ensure_topic(node, &source.topic).await?;
     let partitions = node.writes().partition_statuses(&topic).await?;
@@ -155,6 +156,23 @@ fn find_loop<'p>(pipes: &[&'p Pipe], new: &Pipe) -> Option<&'p Pipe> {
         }
     }
     None
+}
+
+/// Stores the changed options of a source or a sink, which continues at its position.
+///
+/// `pipe` is a stored pipe in which the caller has changed only the mapping or the options of the destination.
+pub async fn alter(node: &Arc<Node>, pipe: Pipe) -> Result<(), NodeError> {
+    match &pipe.definition {
+        Some(Definition::Source(source)) => source::check(source)?,
+        Some(Definition::Sink(Sink { destination: Some(Destination::Webhook(hook)), .. })) => {
+            webhook::check(node, hook, webhook::Sender::Sink)?
+        }
+        Some(Definition::Sink(Sink { destination: Some(Destination::Files(location)), .. })) => {
+            files::check(node, location)?
+        }
+        _ => return Err(NodeError::InvalidRequest(format!("{:?} has no options that can be altered", pipe.name))),
+    }
+    stop(node, &node.catalog().alter_pipe(pipe).await?).await
 }
 
 /// Drops a pipe. No new batch starts after this returns. Its dead letters and history are deleted in the background.

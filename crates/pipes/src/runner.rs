@@ -28,7 +28,7 @@ use tracing::{debug, warn};
 use crate::{
     Host, alert, backoff,
     budget::Budget,
-    checkpoint::{self, Checkpoint},
+    checkpoint::{self, Checkpoint, run_key},
     cleanup,
     error::{PipeError, catch_panic},
     files::FileSink,
@@ -84,7 +84,7 @@ pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Recei
     let budget = Arc::new(Budget::new(node.local().memory_budget()));
     let mut tasks = JoinSet::new();
     tasks.spawn(node.local().supervisor().watch("pipe_cleanup", cleanup::run(node.clone())));
-    let mut running: HashMap<(u64, bool), (Arc<Context>, AbortHandle)> = HashMap::new();
+    let mut running: HashMap<_, (Arc<Context>, AbortHandle)> = HashMap::new();
     loop {
         while tasks.try_join_next().is_some() {}
         let meta = node.meta();
@@ -92,10 +92,10 @@ pub async fn run(node: Arc<Node>, host: Arc<dyn Host>, mut stopped: watch::Recei
         // A paused schedule runs until it has recorded the occurrence that the pause interrupted.
         let has_work = |pipe: &Pipe| !pipe.paused || matches!(pipe.kind(), PipeKind::Source | PipeKind::Schedule);
         let is_busy = |pipe: &Pipe| {
-            running.get(&(pipe.id, pipe.paused)).is_some_and(|(context, _)| context.is_busy.load(Ordering::SeqCst))
+            running.get(&run_key(pipe)).is_some_and(|(context, _)| context.is_busy.load(Ordering::SeqCst))
         };
         let wanted = meta.pipes().filter(|pipe| has_work(pipe) && (is_led_here(&node, pipe.id) || is_busy(pipe)));
-        let wanted: HashMap<_, _> = wanted.map(|pipe| ((pipe.id, pipe.paused), pipe.clone())).collect();
+        let wanted: HashMap<_, _> = wanted.map(|pipe| (run_key(pipe), pipe.clone())).collect();
         running.retain(|key, (context, task)| {
             let is_retained = wanted.contains_key(key) && (context.pipe.paused || !task.is_finished());
             if !is_retained {

@@ -26,7 +26,7 @@ use galoo_proto::{
     Hlc, Token, TokenRange,
     command::{self, BatchId, rejection::Reason},
     data::{AppendRequest, event_notice::Status},
-    pipes::{Pipe, Source, Topic},
+    pipes::{MappingOption, Pipe, Source, Topic},
     value::Event,
 };
 use prost::Message;
@@ -76,6 +76,15 @@ struct State {
     /// The game has later batches of this source than the checkpoint; see [`PipeError::Behind`].
     #[prost(bool, tag = "8")]
     is_behind: bool,
+    /// The mapping with which the open batch was formed, because the source may have been altered since.
+    #[prost(message, optional, tag = "9")]
+    intent_mapping: Option<Mapping>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Mapping {
+    #[prost(message, repeated, tag = "1")]
+    options: Vec<MappingOption>,
 }
 
 fn producer_stem(state: &State, pipe: &Pipe) -> String {
@@ -95,15 +104,15 @@ fn decode(source: &Source, topic: &Topic, state: &[u8]) -> Result<State, NodeErr
     Ok(state)
 }
 
-fn mapper(source: &Source) -> Result<MessageMapper, NodeError> {
-    let options = source.mapping.iter().map(|option| (option.name.as_str(), option.value.as_str()));
-    MessageMapper::new(options, &source.topic)
+fn mapper(source: &Source, mapping: &[MappingOption]) -> Result<MessageMapper, NodeError> {
+    let options = mapping.iter().map(|option| (option.name.as_str(), option.value.as_str()));
+    MessageMapper::new(options, &source.topic, source.detects_fields)
         .map_err(|reason| NodeError::InvalidRequest(format!("invalid mapping: {reason}")))
 }
 
 /// Checks a source's mapping.
 pub(crate) fn check(source: &Source) -> Result<(), NodeError> {
-    mapper(source).map(drop)
+    mapper(source, &source.mapping).map(drop)
 }
 
 /// Returns the number of records that a source has not processed, and when the oldest was stored in Unix milliseconds.
@@ -134,7 +143,7 @@ pub(crate) async fn map_again(
     let (Some(partition), Some(start)) = (letter.partition, letter.offset) else { return Ok(None) };
     let Some(id) = topic.partition(partition) else { return Ok(None) };
     let page = node.writes().read_partition(id, start, 0).await?;
-    let mut draft = Draft::new(mapper(source)?, true);
+    let mut draft = Draft::new(mapper(source, &source.mapping)?, true);
     let map = move || {
         let added = draft.add(Range { partition, start, end: start + 1 }, &page);
         added.map_err(|error| NodeError::InvalidState(error.to_string()))?;
@@ -146,15 +155,15 @@ pub(crate) async fn map_again(
 /// Loads records until an error occurs or the call is cancelled. A paused source only completes its open batch.
 pub(crate) async fn run(context: &Context, source: &Source, checkpoint: &mut Checkpoint) -> Result<(), PipeError> {
     let topic = context.node.catalog().topic(&source.topic).await?;
-    let mapper = mapper(source)?;
     let state = decode(source, &topic, checkpoint.state())?;
     if state.is_behind {
         return if context.pipe.paused { Ok(()) } else { Err(PipeError::Behind) };
     }
-    let mut partitions = Partitions::new(context, topic, mapper);
-    let mut loader = Loader { context, checkpoint, state, confirmation: None };
+    let mut partitions = Partitions::new(context, topic, mapper(source, &source.mapping)?);
+    let mut loader = Loader { context, source, checkpoint, state, confirmation: None };
     if !loader.state.intent.is_empty() {
-        let (draft, _reservation) = partitions.read_again(&loader.state.intent).await?;
+        let mapping = loader.state.intent_mapping.as_ref().map_or(&source.mapping, |mapping| &mapping.options);
+        let (draft, _reservation) = partitions.read_again(&loader.state.intent, mapper(source, mapping)?).await?;
         context.set_oldest(draft.oldest_ms);
         loader.load(draft.events, true).await?;
         loader.change().dead_letters.extend(draft.rejected);
@@ -181,6 +190,7 @@ pub(crate) async fn run(context: &Context, source: &Source, checkpoint: &mut Che
 
 struct Loader<'a> {
     context: &'a Context,
+    source: &'a Source,
     checkpoint: &'a mut Checkpoint,
     state: State,
     /// The counts and dead letters that the next commit stores.
@@ -228,6 +238,7 @@ impl Loader<'_> {
         }
         self.state.number += 1;
         self.state.intent = draft.ranges;
+        self.state.intent_mapping = Some(Mapping { options: self.source.mapping.clone() });
         self.change().dead_letters.extend(draft.rejected);
         if draft.events.is_empty() {
             self.close_batch();
@@ -239,6 +250,7 @@ impl Loader<'_> {
 
     fn close_batch(&mut self) {
         self.state.stored.clear();
+        self.state.intent_mapping = None;
         for range in std::mem::take(&mut self.state.intent) {
             if let Some(offset) = self.state.offsets.get_mut(range.partition as usize) {
                 *offset = range.end;

@@ -393,7 +393,7 @@ fn a_corrupt_file_stores_complete_runs_and_resumes_after_repair() {
 
     fs::File::create(&file).and_then(|mut file| file.write_all(&intact)).expect("writes");
     let (code, report, stderr) = import(&server, &file, &[]);
-    assert_eq!(code, Some(0), "{stderr}");
+    assert!(code == Some(3) && stderr.contains("rejected 2 lines"), "{stderr}");
     assert_eq!(report["events_stored"].as_u64().map(|more| more + stored), Some(40_000));
     let rejected = fs::read_to_string(file.with_extension("rejected")).expect("dead letters");
     let letters: Vec<Value> = rejected.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();

@@ -44,6 +44,7 @@ mod large_tables;
 mod leaderboards;
 mod lifecycle;
 mod memory;
+mod migration;
 mod mistakes;
 mod pipe_commands;
 mod pipes;

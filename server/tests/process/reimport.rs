@@ -29,10 +29,13 @@ fn text(lines: &[String]) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Returns the numbers of stored and duplicate events of an import that must have succeeded.
+/// Returns the numbers of stored and duplicate events of an import that may have failed only for its invalid lines.
 fn counts(output: &Output) -> [usize; 2] {
-    assert!(output.status.success(), "{output:?}");
-    let report: Value = serde_json::from_slice(&output.stdout).expect("a report");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    match report["bad_lines"].as_u64() {
+        Some(0) => assert!(output.status.success(), "{output:?}"),
+        count => assert_refused(output, &format!("rejected {} line", count.expect("a count"))),
+    }
     ["events_stored", "duplicates"].map(|key| report[key].as_u64().expect("a count") as usize)
 }
 
@@ -216,6 +219,35 @@ fn a_directory_of_several_formats_is_stored_once_and_a_dry_run_stores_nothing() 
     fs::write(dir.join("c.xlsx"), b"PK\x03\x04").expect("writes");
     assert_refused(&game.galoo(&arguments, ""), "1 of 3 files could not be imported");
     game.assert_events(2_310);
+}
+
+#[test]
+fn a_rotated_file_is_known_by_its_content() {
+    let game = Game::new();
+    let dir = game.dir.path().join("logs");
+    fs::create_dir(&dir).expect("directory");
+    let all = lines(3_500, 0..0);
+    let write = |name: &str, range: Range<usize>| fs::write(dir.join(name), text(&all[range])).expect("writes");
+    let run = |path: &std::path::Path, options: &[&str]| {
+        game.galoo(&[&["import", &path.display().to_string(), "--game", "g"], options].concat(), "")
+    };
+    write("events.log", 0..1_100);
+    assert_eq!(counts(&run(&dir, &[])), [1_100, 0]);
+
+    // The file grew before it was rotated.
+    let compressed = zstd::encode_all(text(&all[..2_100]).as_bytes(), 1).expect("compresses");
+    fs::write(dir.join("events.log.1.zst"), compressed).expect("writes");
+    write("events.log", 2_100..2_110);
+    assert_eq!(counts(&run(&dir, &[])), [1_010, 1_100]);
+    fs::rename(dir.join("events.log.1.zst"), dir.join("10:00.zst")).expect("renames");
+    write("events.log.1", 2_100..3_000);
+    write("events.log", 3_000..3_500);
+    assert_eq!(counts(&run(&dir, &[])), [1_390, 2_110]);
+    game.assert_events(3_500);
+
+    assert_eq!(undone(&run(&dir.join("10:00.zst"), &["--undo"])), 2_100);
+    assert_eq!(counts(&run(&dir, &[])), [2_100, 1_400]);
+    assert_eq!(counts(&run(&dir, &[])), [0, 3_500]);
 }
 
 #[test]

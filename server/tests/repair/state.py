@@ -117,18 +117,18 @@ def tables(binary):
         session = Session(cluster.nodes[0])
         table, rejected = Path(directory, "players.csv"), Path(directory, "rejected.ndjson")
         rows = [f"{number},{-1 if number == 70 else number},0{number}" for number in range(300)]
-        table.write_text("\n".join(["id,bag:gold,zip", *rows, "5,50,", ",1,"]))
+        table.write_text("\n".join(["id,bag:gold,zip", *rows, ",1,"]))
         words = ["import", "--state", "--game", "g", "--rejected", str(rejected)]
         cluster.refused(3, "is empty", *words, "--source", "nothing", "-")
         cluster.refused(3, "specify --family", *words, str(table))
         cluster.refused(3, "rejected 2 lines", *words, "--family", "home", str(table))
-        expect_equal([json.loads(line)["line"] for line in rejected.read_text().splitlines()], [72, 303], "rejected")
+        expect_equal([json.loads(line)["line"] for line in rejected.read_text().splitlines()], [72, 302], "rejected")
 
         pyarrow.parquet.write_table(pyarrow.table({"player_id": ["5"], "km": [2.0]}), Path(directory, "km.parquet"))
         cluster.cli(*words, "--family", "stats", str(Path(directory, "km.parquet")))
         session.check(
             ("SELECT count(*) FROM players", [(299,)]),
-            ("SELECT gold, zip, km FROM players WHERE player_id = '5'", [(50, "05", 2.0)]),
+            ("SELECT gold, zip, km FROM players WHERE player_id = '5'", [(5, "05", 2.0)]),
         )
 
 
@@ -158,8 +158,9 @@ def leaderboards(binary):
         absent = [None, None, None]
         load(cluster, "g", "id,stats:xp\nann,1000\n")
         expect_scores("an import", absent, [1000, 1000, 1000])
-        load(cluster, "g", "id,stats:xp\nann,900\n", source="corrected")
-        expect_scores("another import", absent, [1000, 900, 900])
+        load(cluster, "g", "id,stats:xp\nann,900\n", "--on-conflict", "update", source="corrected")
+        load(cluster, "g", "id,stats:xp\nann,5000\n", "--on-conflict", "keep", "--count-as-play", source="stale")
+        expect_scores("other imports", absent, [1000, 900, 900])
         session.check(("UPDATE players SET xp = xp * 10 WHERE true", "UPDATE 1"))
         expect_scores("a job on an absent player", absent, [9000, 9000, 9000])
         expect_equal(score("weekly"), None, "this week's best score")
@@ -169,7 +170,7 @@ def leaderboards(binary):
         expect_scores("a job on a ranked player", [5, 50, 5], [9000, 50, 9050])
         run_job("bonus", "count_as_play", "xp = xp + 1")
         expect_scores("a job that counts as play", [51, 51, 6], [9000, 51, 9051])
-        load(cluster, "g", "id,stats:xp\nann,60\n", "--count-as-play", source="results")
+        load(cluster, "g", "id,stats:xp\nann,60\n", "--count-as-play", "--on-conflict", "update", source="results")
         expect_scores("an import that counts as play", [60, 60, 66], [9000, 60, 9111])
         run_job("quiet", "skip_periodic_leaderboards", "xp = 61")
         expect_scores("a job that skips periods", [60, 60, 66], [9000, 61, 9112])

@@ -203,6 +203,14 @@ pub(crate) fn failure(test: Option<&Test>, value: Option<&Value>, version: u64, 
     }
 }
 
+/// Returns whether two values are the same, counting 15.0 as 15, and NaN as itself.
+pub(super) fn is_unchanged(old: &Value, new: &Value) -> bool {
+    match (&old.kind, &new.kind) {
+        (Some(Kind::Float(old)), Some(Kind::Float(new))) if old.is_nan() => new.is_nan(),
+        _ => old == new || compare(old, new) == Some(Ordering::Equal),
+    }
+}
+
 /// Returns the problem unless `value` is an integer within `range`, which includes both ends.
 fn outside(value: Option<&Value>, range: &IntRange, format: u32) -> Option<String> {
     match (integer(value, format), range.min, range.max) {

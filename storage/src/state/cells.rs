@@ -15,7 +15,9 @@ use galoo_proto::{
     index::Claim,
     limits::{CELLS_READ_BYTES_MAX, MUTATIONS_MAX, ROW_BYTES_MAX, ROW_CELLS_MAX},
     record,
-    value::{Mutation, Null, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test, value::Kind},
+    value::{
+        Mutation, Null, PlayerWrite, Precondition, PutResult, Value, mutation::Change, precondition::Test, value::Kind,
+    },
 };
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -174,6 +176,8 @@ struct Drafts {
     scanned: BTreeSet<Vec<u8>>,
     /// The cells that have been used since the first of those was deleted, and that no repeated deletion has covered.
     touched: BTreeSet<Vec<u8>>,
+    /// Whether the player has ever been erased, once a mutation has asked.
+    is_erased: Option<bool>,
 }
 
 /// The result of one mutation besides its value.
@@ -184,6 +188,18 @@ struct Effect {
     has_stored_expiry: bool,
     /// See [`cell_ops::as_increment`].
     increment: Option<Box<Mutation>>,
+    /// The result of a put with a condition, which takes the place of its value in the response.
+    put_result: Option<PutResult>,
+}
+
+impl Effect {
+    fn expiring(expires: Hlc) -> Self {
+        Self { expires, has_stored_expiry: false, increment: None, put_result: None }
+    }
+
+    fn is_skipped(&self) -> bool {
+        self.put_result.is_some_and(|result| result != PutResult::Written)
+    }
 }
 
 /// A cell's value after a mutation, or `None` if it is deleted, and the mutation's other results.
@@ -191,8 +207,8 @@ type DraftedChange = (Option<Value>, Effect);
 
 /// A write whose checks have passed. [`ApplyBatch::stage_write`] stores it.
 pub(crate) struct EvaluatedWrite {
-    /// The new value after each mutation. Null for deletes.
-    pub(crate) values: Vec<Value>,
+    /// The new value after each mutation. Null for deletes and skipped puts.
+    values: Vec<Value>,
     /// One for each mutation.
     effects: Vec<Effect>,
     /// The size of the values that merge patches have produced.
@@ -212,6 +228,14 @@ impl EvaluatedWrite {
     /// because no other limit bounds that work.
     pub(super) fn replaced_bytes(&self) -> u64 {
         self.patched_bytes + self.changed.iter().map(|changed| changed.stored_bytes).sum::<u64>()
+    }
+
+    /// Returns the [computed](is_computed) values of `write`, from which this was evaluated.
+    pub(super) fn computed(&self, write: &PlayerWrite) -> Vec<Value> {
+        let all = write.mutations.iter().zip(&self.values).zip(&self.effects);
+        all.filter(|((mutation, _), _)| is_computed(mutation))
+            .map(|((_, value), effect)| effect.put_result.map_or_else(|| value.clone(), Value::from))
+            .collect()
     }
 
     /// Returns `write`, from which this was evaluated, in the form in which an intent stores it.
@@ -258,7 +282,8 @@ pub(crate) struct CellWrite<'a> {
 ///
 /// A merge patch responds with null. Its document can be large, and responses are stored for deduplication.
 pub fn is_computed(mutation: &Mutation) -> bool {
-    !matches!(mutation.change, Some(Change::Put(_))) && !is_merge_patch(mutation) && !is_delete(mutation)
+    let is_plain_put = matches!(mutation.change, Some(Change::Put(_))) && !mutation.is_conditional();
+    !is_plain_put && !is_merge_patch(mutation) && !is_delete(mutation)
 }
 
 fn is_merge_patch(mutation: &Mutation) -> bool {
@@ -399,10 +424,20 @@ impl ApplyBatch {
             if galoo_proto::overflow::is_family(&mutation.family) {
                 // It cannot fail and needs no draft. `stage_overflow` applies it.
                 values.push(null());
-                effects.push(Effect { expires: NEVER, has_stored_expiry: false, increment: None });
+                effects.push(Effect::expiring(NEVER));
                 continue;
             }
-            let prepared_value = if is_computed(mutation) { prepared.next() } else { None };
+            let mut prepared_value = if is_computed(mutation) { prepared.next() } else { None };
+            let put_result = match prepared_value.take_if(|_| mutation.is_conditional()) {
+                Some(prepared_result) => prepared_result.as_put_result(),
+                None => self.check_put(&mut drafts, player, mutation)?,
+            };
+            let unwritten = Effect { put_result, ..Effect::expiring(NEVER) };
+            if unwritten.is_skipped() {
+                values.push(null());
+                effects.push(unwritten);
+                continue;
+            }
             match self.draft_change(&mut drafts, player, mutation, prepared_value)? {
                 Ok((value, effect)) => {
                     let value = value.unwrap_or_else(null);
@@ -411,7 +446,7 @@ impl ApplyBatch {
                         patched_bytes += value.encoded_len() as u64;
                     }
                     values.push(value);
-                    effects.push(effect);
+                    effects.push(Effect { put_result, ..effect });
                     // Evaluating the remaining mutations could take minutes. Older formats stop only in a transaction.
                     if response_bytes > CELLS_READ_BYTES_MAX && (self.format >= 12 || index >= MUTATIONS_MAX) {
                         break;
@@ -535,7 +570,8 @@ impl ApplyBatch {
             self.state.state_hlc = self.state.state_hlc.max(self.hlc.0);
         }
 
-        let writes = write.mutations.iter().zip(&values).zip(&effects).map(|((mutation, value), effect)| CellWrite {
+        let applied = write.mutations.iter().zip(&values).zip(&effects).filter(|(_, effect)| !effect.is_skipped());
+        let writes = applied.map(|((mutation, value), effect)| CellWrite {
             mutation: effect.increment.as_deref().unwrap_or(mutation),
             value: (!is_delete(mutation)).then_some(value),
             expires: effect.expires,
@@ -544,7 +580,28 @@ impl ApplyBatch {
         self.log_transitions(&write.player_id, &transitions)?;
         changed.into_iter().for_each(|changed| self.store_cell(changed));
         write.events.iter().for_each(|event| self.store(event));
-        Ok(values)
+        Ok(values
+            .into_iter()
+            .zip(effects)
+            .map(|(value, effect)| effect.put_result.map_or(value, Value::from))
+            .collect())
+    }
+
+    /// Evaluates the conditions of a put. Returns `None` if the mutation has none.
+    fn check_put(&self, drafts: &mut Drafts, player: &str, mutation: &Mutation) -> Result<Option<PutResult>> {
+        let (Some(Change::Put(new)), true) = (&mutation.change, mutation.is_conditional()) else { return Ok(None) };
+        if mutation.unless_erased && drafts.is_erased.is_none() {
+            drafts.is_erased = Some(self.is_erased(player)?);
+        }
+        if mutation.unless_erased && drafts.is_erased == Some(true) {
+            return Ok(Some(PutResult::Erased));
+        }
+        let draft = self.draft(drafts, player, &mutation.family, &mutation.qualifier)?;
+        Ok(Some(match draft.value.as_ref().filter(|_| mutation.if_absent) {
+            None => PutResult::Written,
+            Some(old) if cell_ops::is_unchanged(old, new) => PutResult::Equal,
+            Some(_) => PutResult::Different,
+        }))
     }
 
     /// Evaluates a precondition, and returns the details if it fails.
@@ -607,7 +664,7 @@ impl ApplyBatch {
                 drafts.by_key.get_mut(&cell).expect("a touched cell has a draft").set(None, retention);
             }
         }
-        Ok(Ok((None, Effect { expires: retention.expires, has_stored_expiry: false, increment: None })))
+        Ok(Ok((None, Effect::expiring(retention.expires))))
     }
 
     /// Like [`Self::draft_change`] for a mutation of one cell. `retention` follows from its family and its TTL.
@@ -654,7 +711,7 @@ impl ApplyBatch {
             None => false,
         };
         draft.set(value.clone(), CellRetention { expires, is_permanent, ..retention });
-        Ok((value, Effect { expires, has_stored_expiry, increment }))
+        Ok((value, Effect { expires, has_stored_expiry, increment, put_result: None }))
     }
 
     fn draft<'d>(&self, drafts: &'d mut Drafts, player: &str, family: &str, qualifier: &str) -> Result<&'d mut Draft> {

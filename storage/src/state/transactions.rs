@@ -25,7 +25,7 @@ use galoo_proto::{
 use prost::Message;
 
 use super::{
-    cells::{EvaluatedWrite, Evaluation, is_computed, without_patched},
+    cells::{EvaluatedWrite, Evaluation, without_patched},
     idempotency::key_conflict,
     invariants::{SumMarks, Sums},
     prefetch::BULK_WRITES_MAX,
@@ -395,8 +395,7 @@ impl ApplyBatch {
                 return Ok(Err(rejected(Reason::RowTooLarge, limit, detail)));
             }
 
-            let computed = write.mutations.iter().zip(&evaluated.values).filter(|(mutation, _)| is_computed(mutation));
-            let result = PlayerResult { player: *player, computed: computed.map(|(_, value)| value.clone()).collect() };
+            let result = PlayerResult { player: *player, computed: evaluated.computed(write) };
             result_bytes += result.encoded_len();
             if let Some(rejection) = check_result_bytes(result_bytes) {
                 return Ok(Err(rejection));

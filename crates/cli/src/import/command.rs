@@ -70,7 +70,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
         } else {
             imported.print(started, args.dry_run).and_then(|()| imported.report.print_rejected(rejected.as_deref()))
         };
-        return imported.ended.and(printed);
+        return imported.ended.and(printed).and_then(|()| imported.report.check_rejected(rejected.as_deref()));
     }
 
     let mut totals = Totals::default();
@@ -112,7 +112,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<(), Failure> {
     let printed = totals.print(started, rejected.as_deref(), quiet, args.dry_run);
     match totals.failed.len() {
         0 if totals.report.events == 0 => Err(refused("no file has any events")),
-        0 => printed,
+        0 => printed.and_then(|()| totals.report.check_rejected(rejected.as_deref())),
         failed => Err(refused(format_args!("{failed} of {} could not be imported", counted(files.len(), "file")))),
     }
 }

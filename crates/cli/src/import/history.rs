@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use galoo_client::Client;
 use galoo_import::{
-    identity,
+    identity::{self, Identity},
     input::Input,
     manifest::{self, Manifest, RunContent, RunRecord},
     mapper::Mapper,
@@ -62,6 +62,24 @@ impl Listing {
         Ok(Self { sources, undone, markers })
     }
 
+    /// Reads the sources with the name of `input`. If it continues none of them, but is a file that was imported under
+    /// another name, reads the sources with that name instead. Also returns the source that it continues.
+    async fn of_input(client: &Client, game: &str, input: &Start) -> Result<(Self, Option<String>), Failure> {
+        let own = Self::read(client, game, &input.own_key).await?;
+        let continued = own.find(client, game, input).await?;
+        let (None, Some(group), Some(first)) = (&continued, input.content_group(), &input.first) else {
+            return Ok((own, continued));
+        };
+        for marker in client.list_producers(game, &group).await? {
+            let renamed = Identity::of(&manifest::name_in_marker(&marker), &[]).source_key();
+            let other = Self::read(client, game, &renamed).await?;
+            if let Some(key) = other.continued_by(client, game, first).await? {
+                return Ok((other, Some(key)));
+            }
+        }
+        Ok((own, None))
+    }
+
     fn manifest(&self, key: &str) -> Manifest {
         Manifest::latest(key, &self.markers)
     }
@@ -76,11 +94,17 @@ impl Listing {
         !self.manifest(key).has_current_rules(&self.markers)
     }
 
-    /// Returns whether `first`, the first batch of an input, has the recorded events of the source `key`.
-    async fn is_continued(&self, client: &Client, game: &str, key: &str, first: &RunContent) -> Result<bool, Failure> {
-        let manifest = self.manifest(key);
-        Ok(manifest.starts_in(&self.markers, first)
-            && first.continues(&read_page(client, game, &manifest.page(0)).await?))
+    /// Returns the source whose recorded events `first`, the first batch of an input, has.
+    async fn continued_by(&self, client: &Client, game: &str, first: &RunContent) -> Result<Option<String>, Failure> {
+        for key in &self.sources {
+            let manifest = self.manifest(key);
+            if manifest.starts_in(&self.markers, first)
+                && first.continues(&read_page(client, game, &manifest.page(0)).await?)
+            {
+                return Ok(Some(key.clone()));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the source that `input` continues.
@@ -91,12 +115,7 @@ impl Listing {
 
         // A repair within the first MiB changes the file's identity, but not its recorded events.
         let Some(first) = &input.first else { return Ok(None) };
-        for key in &self.sources {
-            if self.is_continued(client, game, key, first).await? {
-                return Ok(Some(key.clone()));
-            }
-        }
-        Ok(None)
+        self.continued_by(client, game, first).await
     }
 }
 
@@ -120,6 +139,11 @@ impl Start {
             first: first.map(|batch| batch.content),
         })
     }
+
+    /// Returns the group of the files that start alike, unless `--source` identifies the input.
+    fn content_group(&self) -> Option<String> {
+        Identity::parse(&self.own_key).and(self.first.as_ref()?.content_group())
+    }
 }
 
 /// Returns the one of `keys` that has the identity of an input.
@@ -132,7 +156,7 @@ fn identify(keys: &[String], own_key: &str, name: &str, prefix: &[u8]) -> Option
 ///
 /// Unlike [`History::open`], it stores nothing.
 pub(super) async fn find_import(client: &Client, game: &str, input: Start) -> Result<Option<Manifest>, Failure> {
-    let listing = Listing::read(client, game, &input.own_key).await?;
+    let (listing, continued) = Listing::of_input(client, game, &input).await?;
     let all = [listing.sources.as_slice(), listing.undone.as_slice()].concat();
     let closest = identify(&all, &input.own_key, &input.name, &input.prefix);
     let is_undone = closest.is_some_and(|key| listing.undone.contains(&key));
@@ -146,13 +170,12 @@ pub(super) async fn find_import(client: &Client, game: &str, input: Start) -> Re
         )));
     }
 
-    let key = match listing.find(client, game, &input).await? {
+    let key = match continued {
         Some(key) => key,
         None if is_undone => return Ok(None),
         None => {
             return Err(refused(format_args!(
-                "{} was not imported into game {game}; an undo needs the name, the content and the --source of the \
-                 import",
+                "{} was not imported into game {game}; an undo needs the content and the options of the import",
                 input.name
             )));
         }
@@ -179,8 +202,7 @@ impl History {
     /// An earlier release may have stored the input, and its records cannot show which lines.
     pub(super) async fn open(client: &Client, game: &str, input: Start) -> Result<Self, Failure> {
         let name = &input.name;
-        let listing = Listing::read(client, game, &input.own_key).await?;
-        let continued = listing.find(client, game, &input).await?;
+        let (listing, continued) = Listing::of_input(client, game, &input).await?;
         let manifest = listing.manifest(continued.as_ref().unwrap_or(&input.own_key));
         match &continued {
             Some(_) if manifest.is_marked(&listing.markers) => {}
@@ -202,6 +224,10 @@ impl History {
                     client.register_producer(game, &marker).await?;
                 }
             }
+        }
+        let first_name = Identity::parse(continued.as_ref().unwrap_or(&input.own_key)).map(|identity| identity.name);
+        if let Some((group, name)) = input.content_group().zip(first_name) {
+            client.register_producer(game, &manifest::content_marker(&group, &name)).await?;
         }
         Ok(Self {
             client: client.clone(),

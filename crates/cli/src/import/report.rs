@@ -17,6 +17,12 @@ use crate::{Failure, output};
 /// Number of invalid lines whose reasons are printed.
 const REASONS_MAX: usize = 3;
 
+/// Returns the failure of an import that has rejected `count` lines. `first` has the first one's number and reason.
+pub(super) fn rejected_lines(count: u64, file: Option<&Path>, first: &str) -> Failure {
+    let listed = file.map(|path| format!("; {} lists them", path.display())).unwrap_or_default();
+    Failure::Refused(format!("rejected {}{listed}. The first is {first}", counted(count, "line")))
+}
+
 /// The counters of an import.
 #[derive(Default)]
 pub(crate) struct Report {
@@ -65,6 +71,11 @@ impl Report {
         }
         let (stored, duplicates) = (counted(self.stored, "event"), counted(self.duplicates, "duplicate"));
         format!("stored {stored} ({duplicates} skipped) from {lines} in {seconds:.1} s")
+    }
+
+    /// Fails if a line was rejected, because a script sees only the exit code.
+    pub(super) fn check_rejected(&self, rejected: Option<&Path>) -> Result<(), Failure> {
+        self.reasons.first().map_or(Ok(()), |first| Err(rejected_lines(self.bad_lines, rejected, first)))
     }
 
     pub(super) fn print_rejected(&self, rejected: Option<&Path>) -> Result<(), Failure> {
@@ -180,6 +191,9 @@ impl Totals {
         total.duplicates += added.duplicates;
         total.withheld += added.withheld;
         total.aliases.add(added.aliases);
+        if total.reasons.is_empty() {
+            total.reasons.extend(added.reasons.first().map(|reason| format!("in {}, {reason}", file.display())));
+        }
         let mut object = imported.json(started, None, is_dry);
         object["file"] = file.display().to_string().into();
         self.files.push(object);

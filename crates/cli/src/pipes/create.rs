@@ -34,10 +34,10 @@ pub struct NewSource {
 
 #[derive(Args)]
 pub struct MappingArgs {
-    /// Field that contains the player id [default: the record's key, or else player_id]
+    /// Field that contains the player id [default: detected, or else the record's key]
     #[arg(long)]
     player_field: Option<String>,
-    /// Field that contains the event time [default: the record's timestamp]
+    /// Field that contains the event time [default: detected, or else the record's timestamp]
     #[arg(long)]
     time_field: Option<String>,
     /// Unit of the time field: s, ms, us, ns, ticks, filetime, rfc3339 or auto
@@ -49,7 +49,7 @@ pub struct MappingArgs {
     /// Time zone of times without an offset, such as Asia/Tokyo or +09:00 [default: UTC]
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     time_zone: Option<String>,
-    /// Field that contains the event type [default: event_type or type, or else the topic's name]
+    /// Field that contains the event type [default: detected, or else the topic's name]
     #[arg(long)]
     type_field: Option<String>,
     /// Field that contains an event id; an event is skipped if the same id was stored for the player within the game's
@@ -57,7 +57,7 @@ pub struct MappingArgs {
     #[arg(long)]
     id_field: Option<String>,
     /// Product whose export format the records have: posthog, mixpanel, amplitude, segment, ga4, firebase, unity,
-    /// playfab, gameanalytics, aws, snowplow or galoo
+    /// playfab, gameanalytics, aws, snowplow, galoo or none [default: detected]
     #[arg(long, value_name = "NAME")]
     from: Option<String>,
 }
@@ -132,6 +132,9 @@ pub struct NewSink {
     /// Format of the files [default: parquet]
     #[arg(long, conflicts_with_all = ["topic", "webhook"])]
     format: Option<Format>,
+    /// Compress NDJSON files with gzip
+    #[arg(long, requires = "format")]
+    gzip: bool,
     /// Write files once this many bytes are buffered
     #[arg(long, value_name = "BYTES", value_parser = value_parser!(u64).range(1..))]
     #[arg(conflicts_with_all = ["topic", "webhook"])]
@@ -193,6 +196,7 @@ impl NewSink {
                 },
                 flush_bytes: self.flush_bytes.unwrap_or(0),
                 flush_ms: self.flush_interval.unwrap_or(0),
+                gzip: self.gzip,
             }),
         };
         let mut sink = Sink { from_start: self.from_start, destination: Some(destination), ..Sink::default() };

@@ -179,7 +179,17 @@ impl MetaState {
             }
         }
         let (id, next) = self.take_stream_id();
-        self.put_pipe(Pipe { id, created_hlc: now.0, ..pipe }, vec![next])
+        self.put_pipe(Pipe { id, created_hlc: now.0, revision: 0, ..pipe }, vec![next])
+    }
+
+    pub(super) fn alter_pipe(&mut self, pipe: Pipe) -> Applied {
+        match self.pipe(&pipe.game, &pipe.name).filter(|stored| stored.id == pipe.id) {
+            Some(stored) if stored.revision == pipe.revision => {
+                self.put_pipe(Pipe { paused: stored.paused, revision: stored.revision + 1, ..pipe }, Vec::new())
+            }
+            Some(_) => refused(Reason::PipeExists, 0, 0),
+            None => refused(Reason::PipeUnknown, 0, 0),
+        }
     }
 
     pub(super) fn set_pipe_paused(&mut self, set: &SetPipePausedRequest, now: Hlc) -> Applied {

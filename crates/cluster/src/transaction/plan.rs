@@ -264,8 +264,8 @@ impl Plan {
         let results = self.spans.iter().map(|span| {
             let (mutations, computed) = &mut by_player[span.player];
             let values = mutations.take(span.mutations).map(|mutation| match &mutation.change {
-                Some(Change::Put(value)) => value,
                 _ if is_computed(mutation) => computed.next().unwrap_or(&null),
+                Some(Change::Put(value)) => value,
                 _ => &null,
             });
             Values { values: values.cloned().collect() }

@@ -48,6 +48,13 @@ impl FromStr for DecimalMark {
 impl DecimalMark {
     /// Returns the JSON spelling of a number that is written with this mark and optional thousands separators.
     fn read(self, cell: &str) -> Option<String> {
+        // Most numbers are plain digits.
+        if matches!(cell.as_bytes(), [b'0'] | [b'1'..=b'9', ..])
+            && cell.len() < 20
+            && cell.bytes().all(|byte| byte.is_ascii_digit())
+        {
+            return Some(cell.to_owned());
+        }
         let (mark, group) = if self == Self::Point { ('.', ',') } else { (',', '.') };
         let unsigned = cell.strip_prefix(['-', '−']);
         let digits = unsigned.unwrap_or(cell);
@@ -73,6 +80,15 @@ pub fn trimmed(cell: &str) -> &str {
     let inner = cell.trim_matches(|letter: char| letter.is_whitespace() || letter == '\0' || letter == '\u{feff}');
     let unquoted = inner.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     unquoted.filter(|_| cell.starts_with(' ')).unwrap_or(inner)
+}
+
+/// Appends `text` to `json` as a string.
+pub(super) fn push_string(text: &str, json: &mut String) {
+    if text.bytes().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
+        json.push_str(&serde_json::Value::from(text).to_string());
+    } else {
+        json.extend(["\"", text, "\""]);
+    }
 }
 
 fn is_number(cell: &str) -> bool {
@@ -186,7 +202,7 @@ impl Column {
         let is_value = |cell: &&str| !NULLS.contains(cell) && !is_placeholder(cell) && !is_non_finite(cell);
         let values: Vec<&str> = cells.iter().copied().filter(is_value).collect();
         let is_most = |test: &dyn Fn(&str) -> bool| values.iter().filter(|cell| test(cell)).count() * 2 > values.len();
-        let is_id = name.to_lowercase().ends_with("_id") || name.ends_with("Id") || name == "id";
+        let is_id = names::is_id_column(&name);
         let is_text = names::tier(Role::Type, &name).is_some()
             || names::is_text_column(&name)
             || values.iter().any(|cell| is_code(cell) || (is_id && (!is_number(cell) || is_dotted_id(cell))));
@@ -218,7 +234,8 @@ impl Column {
                 && [TimeFormat::DayFirst, TimeFormat::MonthFirst].iter().any(|order| order.milliseconds(cell).is_some())
         };
         let is_serial = |cell: &str| cell.parse().is_ok_and(|days: f64| SERIALS.contains(&days));
-        let is_named_date = ["date", "day", "_at", "_on"].iter().any(|ending| name.to_lowercase().ends_with(ending));
+        let is_named_date =
+            ["date", "day", "_at", "_on", "login", "seen"].iter().any(|ending| name.to_lowercase().ends_with(ending));
         let doubt = match values.first() {
             Some(first) if is_named_date && is_most(&is_serial) => {
                 Some(format!("may have spreadsheet serial dates, such as {first}, which are stored as numbers"))
@@ -239,6 +256,15 @@ impl Column {
     /// Returns whether all cells are read as text.
     pub fn is_text(&self) -> bool {
         self.kind == Type::Text
+    }
+
+    /// Returns `number` or `bool` if the sample has shown such a type.
+    pub(crate) fn scalar_type(&self) -> Option<&'static str> {
+        match self.kind {
+            Type::Number => Some("number"),
+            Type::Boolean | Type::Letter => Some("bool"),
+            Type::Text | Type::Unknown => None,
+        }
     }
 
     /// Takes the decimal mark from the option, the column's own cells, or the `usual` one of the other columns.
@@ -297,7 +323,7 @@ impl Column {
             Cell::Json(json) => object.push_str(&json),
             // The mapper stores it as null and counts it.
             Cell::NonFinite => object.push_str("NaN"),
-            Cell::Text => object.push_str(&serde_json::Value::from(cell).to_string()),
+            Cell::Text => push_string(cell, object),
         }
         Ok(())
     }
@@ -310,7 +336,7 @@ impl Column {
         if NULLS.contains(&cell) {
             return Ok(None);
         }
-        let is_typed = matches!(self.kind, Type::Number | Type::Boolean | Type::Letter);
+        let is_typed = self.scalar_type().is_some();
         if is_typed && is_placeholder(cell) {
             self.nulled.add(cell);
             return Ok(None);
@@ -337,9 +363,19 @@ impl Column {
 
     /// Returns warnings about the cells written so far.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.describe(&self.strays)
+    }
+
+    /// Like [`Self::warnings`], for a caller that rejects the cells of another type than the rest.
+    pub(crate) fn warnings_without_strays(&self) -> impl Iterator<Item = String> {
+        static NONE: Oddity = Oddity(0, String::new());
+        self.describe(&NONE)
+    }
+
+    fn describe<'a>(&'a self, strays: &'a Oddity) -> impl Iterator<Item = String> {
         let oddities = [
             (&self.nulled, "without a value, stored as null"),
-            (&self.strays, "of another type than the rest, stored as text"),
+            (strays, "of another type than the rest, stored as text"),
             (&self.shortened, "in scientific notation, in which a spreadsheet may have dropped digits"),
         ];
         let described =

@@ -1,13 +1,18 @@
 //! Reads the rows of a CSV file as JSON objects, one row at a time.
 //!
-//! Rows above the header, empty rows, repeated headers and totals are skipped. A row with more cells than the header is
-//! invalid, because its cells may be in the wrong columns. Missing cells at the end of a row count as empty.
+//! Rows above the header, empty rows, repeated headers and the totals of events are skipped. A row with more cells than
+//! the header is invalid, because its cells may be in the wrong columns. Missing cells at the end of a row count as
+//! empty.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 use csv_core::{ReadRecordResult, ReaderBuilder};
 
-use super::{Decoder, cells::trimmed, header::Table};
+use super::{
+    cells::{Column, push_string, trimmed},
+    header::{Cells, Table},
+    quotes::{Quoting, without_cqlsh_escapes},
+};
 use crate::{
     counted,
     runs::Records,
@@ -95,7 +100,7 @@ impl<R: BufRead> Splitter<R> {
 }
 
 /// Returns whether a row holds totals: its first cell with a value is such a label, and it has otherwise only numbers.
-pub(super) fn is_total(cells: &[&str]) -> bool {
+pub(crate) fn is_total(cells: &[&str]) -> bool {
     let mut filled = cells.iter().filter(|cell| !cell.is_empty());
     filled
         .next()
@@ -108,7 +113,6 @@ pub(super) struct Rows {
     name: String,
     splitter: Splitter<BufReader<Box<dyn Read + Send>>>,
     table: Table,
-    decoder: Decoder,
     /// The last row as JSON, or as text if it is invalid.
     text: String,
     reason: String,
@@ -118,10 +122,10 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    pub(super) fn new(name: String, input: Box<dyn Read + Send>, table: Table, decoder: Decoder) -> Self {
+    pub(super) fn new(name: String, input: Box<dyn Read + Send>, table: Table) -> Self {
         let splitter = Splitter::new(BufReader::new(input), table.delimiter);
         let (text, reason) = Default::default();
-        Self { name, splitter, table, decoder, text, reason, is_torn: false, short_rows: 0, total_rows: 0 }
+        Self { name, splitter, table, text, reason, is_torn: false, short_rows: 0, total_rows: 0 }
     }
 
     /// Writes the last row to `text` as JSON. Leaves `text` empty for a row to skip.
@@ -133,15 +137,20 @@ impl Rows {
         let count = row
             .cells
             .ok_or_else(|| format!("row has more than {LINE_BYTES_MAX} bytes or {CELLS_MAX} cells{}", lines()))?;
-        let decoded: Option<Vec<_>> = self.splitter.cells(count).map(|cell| self.decoder.decode(cell)).collect();
-        let decoded = decoded.ok_or("invalid UTF-8; specify --encoding if the file has another encoding")?;
+        let decoded: Result<Vec<&str>, _> = self.splitter.cells(count).map(std::str::from_utf8).collect();
+        let mut decoded = decoded.map_err(|_| "invalid UTF-8; specify --encoding if the file has another encoding")?;
+        let unescaped: Vec<String>;
+        if self.table.quoting == Quoting::Cqlsh {
+            unescaped = decoded.iter().copied().map(without_cqlsh_escapes).collect();
+            decoded = unescaped.iter().map(String::as_str).collect();
+        }
         let cells: Vec<&str> = decoded.iter().map(|cell| trimmed(cell)).collect();
-        let (width, filled) =
-            (self.table.columns.len(), cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1));
+        let width = self.table.header.len();
+        let filled = cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         if filled == 0 || cells == self.table.header || (filled == 1 && cells[0].starts_with("```")) {
             return Ok(());
         }
-        if is_total(&cells) {
+        if matches!(self.table.cells, Cells::Typed(_)) && is_total(&cells) {
             self.total_rows += 1;
             return Ok(());
         }
@@ -150,8 +159,19 @@ impl Rows {
         }
         self.short_rows +=
             u64::from(count < self.table.header.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1));
-        for (column, cell) in self.table.columns.iter_mut().zip(cells) {
-            column.write(cell, &mut self.text)?;
+        match &mut self.table.cells {
+            Cells::Typed(columns) => {
+                for (column, cell) in columns.iter_mut().zip(cells) {
+                    column.write(cell, &mut self.text)?;
+                }
+            }
+            Cells::Text { keys, is_padded } => {
+                let cells = if *is_padded { cells } else { decoded };
+                for (key, cell) in keys.iter().zip(cells.into_iter().chain(std::iter::repeat(""))) {
+                    self.text.push_str(key);
+                    if cell.is_empty() { self.text.push_str("null") } else { push_string(cell, &mut self.text) }
+                }
+            }
         }
         // Each member was written with a comma before it.
         self.text.replace_range(..self.text.len().min(1), "{");
@@ -203,10 +223,11 @@ impl Records for Rows {
     }
 
     fn warnings(&self, mapped: &[&str]) -> Vec<String> {
-        let mut warnings: Vec<String> =
-            self.decoder.warning().into_iter().chain(self.table.warnings.iter().cloned()).collect();
-        let columns = self.table.columns.iter().filter(|column| !mapped.contains(&column.name.as_str()));
-        warnings.extend(columns.flat_map(|column| column.warnings()));
+        let mut warnings = self.table.warnings.clone();
+        if let Cells::Typed(columns) = &self.table.cells {
+            let columns = columns.iter().filter(|column| !mapped.contains(&column.name.as_str()));
+            warnings.extend(columns.flat_map(Column::warnings));
+        }
         if self.short_rows > 0 {
             warnings.push(format!(
                 "{} with fewer cells than the header: the last columns count as empty",

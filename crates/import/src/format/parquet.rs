@@ -1,8 +1,8 @@
 //! Reads the rows of a Parquet file as JSON objects, a few at a time.
 //!
 //! Parquet is read from its end, so the decompressed input is first copied to a temporary file. Nulls are omitted,
-//! timestamps become RFC 3339 strings, and binary values become text if they are UTF-8 and hexadecimal otherwise. UUIDs
-//! get their usual spelling, and the keys of maps become strings.
+//! timestamps become RFC 3339 strings, UUIDs get their usual spelling, and the keys of maps become strings. Binary
+//! values stay bytes in state. In events they become text if they are UTF-8, and hexadecimal otherwise.
 
 use std::{
     fmt::Display,
@@ -21,6 +21,10 @@ use arrow_array::{
 };
 use arrow_json::writer::{Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, TimeUnit};
+use galoo_proto::{
+    lossless,
+    value::{Value, value::Kind},
+};
 use parquet::{
     arrow::arrow_reader::{
         ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
@@ -29,9 +33,10 @@ use parquet::{
     errors::ParquetError,
 };
 
+use super::Purpose;
 use crate::{
     runs::Records,
-    source::{LINE_BYTES_MAX, LINE_HEAD_BYTES, Line, Source, SourceError},
+    source::{LINE_HEAD_BYTES, Line, Source, SourceError},
 };
 
 /// Number of rows decoded at a time.
@@ -43,6 +48,8 @@ pub(super) struct Rows {
     batches: ParquetRecordBatchReader,
     /// For each leaf column of the file, whether it holds UUIDs.
     uuids: Vec<bool>,
+    keeps_bytes: bool,
+    bytes_max: usize,
     rows: std::vec::IntoIter<Vec<u8>>,
     row: Vec<u8>,
     number: u64,
@@ -62,7 +69,7 @@ fn guarded<T, E: Display>(name: &str, step: impl FnOnce() -> Result<T, E>) -> Re
 }
 
 impl Rows {
-    pub(super) fn open(mut source: Source) -> Result<Self, SourceError> {
+    pub(super) fn open(mut source: Source, purpose: Purpose<'_>) -> Result<Self, SourceError> {
         let name = source.name().to_owned();
         let copied = tempfile::tempfile().and_then(|mut file| io::copy(&mut source, &mut file).map(|_| file));
         let file = copied.map_err(|error| SourceError::Format {
@@ -87,7 +94,17 @@ impl Rows {
             let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata);
             Ok((builder.with_batch_size(BATCH_ROWS).build()?, uuids))
         })?;
-        Ok(Self { name, batches, uuids, rows: Vec::new().into_iter(), row: Vec::new(), number: 0 })
+        let (keeps_bytes, bytes_max) = (purpose.is_state(), purpose.record_bytes_max());
+        Ok(Self {
+            name,
+            batches,
+            uuids,
+            keeps_bytes,
+            bytes_max,
+            rows: Vec::new().into_iter(),
+            row: Vec::new(),
+            number: 0,
+        })
     }
 }
 
@@ -125,13 +142,14 @@ fn next_rows(batches: &mut ParquetRecordBatchReader, overrides: Overrides) -> Re
 impl Records for Rows {
     fn next_record(&mut self) -> Result<Option<(u64, Line<'_>)>, SourceError> {
         if self.rows.len() == 0 {
-            let overrides = Overrides { uuids: self.uuids.clone(), leaves: AtomicUsize::new(0) };
+            let overrides =
+                Overrides { uuids: self.uuids.clone(), keeps_bytes: self.keeps_bytes, leaves: AtomicUsize::new(0) };
             self.rows = guarded(&self.name, || next_rows(&mut self.batches, overrides))?.into_iter();
         }
         let Some(row) = self.rows.next() else { return Ok(None) };
         (self.row, self.number) = (row, self.number + 1);
         let line = match self.row.len() {
-            ..=LINE_BYTES_MAX => Line::Text(&self.row),
+            bytes if bytes <= self.bytes_max => Line::Text(&self.row),
             bytes => Line::TooLong { head: &self.row[..LINE_HEAD_BYTES], bytes: bytes as u64 },
         };
         Ok(Some((self.number, line)))
@@ -142,6 +160,7 @@ impl Records for Rows {
 #[derive(Debug)]
 struct Overrides {
     uuids: Vec<bool>,
+    keeps_bytes: bool,
     /// The number of leaf columns that have an encoder. Encoders are created depth-first, in the order of `uuids`.
     leaves: AtomicUsize,
 }
@@ -181,10 +200,18 @@ fn quoted(text: String) -> String {
     serde_json::Value::String(text).to_string()
 }
 
+pub(super) fn uuid_text(bytes: &[u8; 16]) -> String {
+    [&bytes[..4], &bytes[4..6], &bytes[6..8], &bytes[8..10], &bytes[10..]].map(hex::encode).join("-")
+}
+
+fn lossless_bytes(bytes: &[u8]) -> String {
+    lossless::encode(&Value { kind: Some(Kind::Bytes(bytes.to_vec())) })
+}
+
 /// Returns the text of a value with a fixed length: a UUID, a string without its padding, or else hexadecimal digits.
 fn fixed_text(bytes: &[u8], is_uuid: bool) -> String {
-    if is_uuid && bytes.len() == 16 {
-        return [&bytes[..4], &bytes[4..6], &bytes[6..8], &bytes[8..10], &bytes[10..]].map(hex::encode).join("-");
+    if let Some(uuid) = bytes.as_array().filter(|_| is_uuid) {
+        return uuid_text(uuid);
     }
     match std::str::from_utf8(bytes).map(|text| text.trim_end_matches('\0')) {
         Ok(text) if !text.is_empty() && !text.contains(char::is_control) => text.to_owned(),
@@ -217,6 +244,12 @@ impl EncoderFactory for Overrides {
                 let values = make_encoder(field, map.values().as_ref(), options)?;
                 let entries = Entries { offsets: map.value_offsets(), keys, values };
                 return Ok(Some(NullableEncoder::new(Box::new(entries), array.nulls().cloned())));
+            }
+            DataType::FixedSizeBinary(_) if self.keeps_bytes && !is_uuid => {
+                Box::new(|index| lossless_bytes(array.as_fixed_size_binary().value(index)))
+            }
+            DataType::Binary if self.keeps_bytes => {
+                Box::new(|index| lossless_bytes(array.as_binary::<i32>().value(index)))
             }
             DataType::FixedSizeBinary(_) => {
                 Box::new(move |index| quoted(fixed_text(array.as_fixed_size_binary().value(index), is_uuid)))

@@ -8,15 +8,61 @@
 //!
 //! - its closing quote is not at the end of a cell, or
 //! - the separator is a tab, and the quote is never closed or would join cells of lines that are complete rows.
+//!
+//! A table that escapes quotes with backslashes, as `cqlsh`, Spark and MySQL do, is rewritten with doubled quotes.
 
 use std::io::{self, Read};
 
 use memchr::{memchr, memchr_iter, memchr2, memchr3};
 
+use super::Store;
 use crate::source::LINE_BYTES_MAX;
 
 /// Number of bytes requested from the input at a time.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// How a table writes a quote within a cell.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Quoting {
+    Doubled,
+    Backslash,
+    /// With a backslash, in text that has [its own escapes](without_cqlsh_escapes).
+    Cqlsh,
+}
+
+impl Quoting {
+    /// Detects the quoting of the table that starts with `text`.
+    pub(super) fn detect(text: &str, store: Store) -> Self {
+        // With doubled quotes, only another quote or the end of a cell follows `\"`. TSV may have unquoted JSON.
+        let continues = |(at, _): (usize, &str)| text[at + 2..].starts_with(|next| !"\",;|\t \r\n".contains(next));
+        let is_tsv = || text.lines().take(2).any(|line| line.contains('\t'));
+        match store {
+            Store::Cassandra => Self::Cqlsh,
+            Store::Auto if text.match_indices("\\\"").any(continues) && !is_tsv() => Self::Backslash,
+            _ => Self::Doubled,
+        }
+    }
+}
+
+/// Reverses the escapes with which `cqlsh` formats text before it writes CSV: `\\`, `\n`, `\r`, `\t` and `\xa0`.
+pub(super) fn without_cqlsh_escapes(cell: &str) -> String {
+    let mut text = String::with_capacity(cell.len());
+    let mut rest = cell;
+    while let Some((before, after)) = rest.split_once('\\') {
+        let code = after.strip_prefix('x').and_then(|digits| u8::from_str_radix(digits.get(..2)?, 16).ok());
+        let (letter, length) = match (after.as_bytes().first(), code) {
+            (_, Some(code)) => (char::from(code), 3),
+            (Some(b'n'), _) => ('\n', 1),
+            (Some(b'r'), _) => ('\r', 1),
+            (Some(b't'), _) => ('\t', 1),
+            (next, _) => ('\\', usize::from(next == Some(&b'\\'))),
+        };
+        text.push_str(before);
+        text.push(letter);
+        rest = &after[length..];
+    }
+    text + rest
+}
 
 /// The meaning of a quote at the start of a cell.
 enum Quote {
@@ -71,6 +117,40 @@ impl Lookahead<'_> {
         }
     }
 
+    /// Like [`Self::rewrite_row`], for a table that escapes with backslashes.
+    fn rewrite_escaped_row(&self, output: &mut Vec<u8>) -> Option<usize> {
+        let is_end = |byte: &u8| [self.delimiter, b'\n', b'\r'].contains(byte);
+        let mut is_quoted = false;
+        let mut is_started = false;
+        let mut at = 0;
+        loop {
+            let (byte, length) = match &self.text[at..] {
+                [] if !self.is_final => return None,
+                [b'\\', next, ..] if is_end(next) || b"\"\\".contains(next) => (*next, 2),
+                [b'"', b'"', ..] if is_quoted => (b'"', 2),
+                [b'"', ..] => {
+                    (is_quoted, at) = (!is_quoted, at + 1);
+                    continue;
+                }
+                [byte, ..] if is_quoted || !is_end(byte) => (*byte, 1),
+                rest => {
+                    // A quote that was never closed stays open, so that the parser reports it.
+                    output.extend((is_started != is_quoted).then_some(b'"'));
+                    output.extend(rest.first());
+                    if rest.first() != Some(&self.delimiter) {
+                        return Some(self.text.len().min(at + 1));
+                    }
+                    (is_started, at) = (false, at + 1);
+                    continue;
+                }
+            };
+            output.extend((!is_started).then_some(b'"'));
+            output.push(byte);
+            output.extend((byte == b'"').then_some(b'"'));
+            (is_started, at) = (true, at + length);
+        }
+    }
+
     fn quote_at(&self, start: usize) -> Option<Quote> {
         let is_tsv = self.delimiter == b'\t';
         let mut after = start + 1;
@@ -116,6 +196,7 @@ pub(super) struct Requoted<R> {
     input: R,
     delimiter: u8,
     width: usize,
+    quoting: Quoting,
     /// The text that has been read, of which the first `rewritten` bytes are done.
     buffer: Vec<u8>,
     rewritten: usize,
@@ -129,9 +210,20 @@ pub(super) struct Requoted<R> {
 
 impl<R: Read> Requoted<R> {
     /// Creates a reader of a table whose header has `width` cells.
-    pub(super) fn new(input: R, delimiter: u8, width: usize) -> Self {
+    pub(super) fn new(input: R, delimiter: u8, width: usize, quoting: Quoting) -> Self {
         let (buffer, row) = Default::default();
-        Self { input, delimiter, width, buffer, rewritten: 0, row, returned: 0, is_ended: false, is_lost: false }
+        Self {
+            input,
+            delimiter,
+            width,
+            quoting,
+            buffer,
+            rewritten: 0,
+            row,
+            returned: 0,
+            is_ended: false,
+            is_lost: false,
+        }
     }
 
     /// Replaces `row` with the next one, which is empty at the end of the input.
@@ -149,7 +241,11 @@ impl<R: Read> Requoted<R> {
             }
             let is_final = self.is_ended || is_at_limit;
             let lookahead = Lookahead { text, is_final, delimiter: self.delimiter, width: self.width };
-            if let Some(length) = lookahead.rewrite_row(&mut self.row) {
+            let length = match self.quoting {
+                Quoting::Doubled => lookahead.rewrite_row(&mut self.row),
+                Quoting::Backslash | Quoting::Cqlsh => lookahead.rewrite_escaped_row(&mut self.row),
+            };
+            if let Some(length) = length {
                 self.is_lost |= length == LINE_BYTES_MAX;
                 self.rewritten += length;
                 return Ok(());

@@ -1,15 +1,14 @@
 //! Chooses the unit or the spelling of the time field from the sample.
 
-use chrono::NaiveTime;
-
 use super::{Chain, PlanOptions, Planner};
 use crate::{
     detect::{DetectError, UnitReason},
     fields::{FieldPath, Found},
     json::{Kind, Value},
     mapping::{shown, time_text},
+    names,
     sample::Sample,
-    time_format::TimeFormat,
+    time_format::{TimeFormat, is_clock},
     timestamp::{EVENT_TIME_MS, TimeUnit, TimeUnitOption},
 };
 
@@ -174,25 +173,16 @@ pub(super) fn choose(
             };
         }
     }
-    if !matches!(rule.format, TimeFormat::Excel | TimeFormat::Pattern(_))
-        && texts.iter().all(|text| !text.contains(':'))
-    {
-        match clock(planner.sample) {
-            Some(clock) if is_table || basic.is_none() => rule.clock = Some(clock),
-            Some(clock) => planner
-                .warnings
-                .push(format!("time field {field} has only dates: the time of day in {} is not used", clock.name())),
-            None => {}
-        }
+    if texts.iter().all(|text| rule.format.date(text).is_some() || rule.format.milliseconds(text).is_none()) {
+        rule.clock = clock(planner.sample, field);
     }
     Ok((rule, why))
 }
 
-/// Finds a field that holds a time of day without a date.
-fn clock(sample: &Sample) -> Option<FieldPath> {
-    ["time", "event_time", "time_of_day"].iter().filter_map(|name| sample.resolve(name)).find(|path| {
-        sample.values(path).flatten().any(|found| {
-            found.value().string().is_some_and(|text| NaiveTime::parse_and_remainder(&text, "%H:%M").is_ok())
-        })
-    })
+/// Finds a field that holds the time of day for the field `date`.
+fn clock(sample: &Sample, date: &str) -> Option<FieldPath> {
+    let has_clocks = |path: &FieldPath| {
+        sample.values(path).flatten().any(|found| found.value().string().is_some_and(|text| is_clock(&text)))
+    };
+    names::clocks(date).filter_map(|name| sample.resolve(&name)).find(has_clocks)
 }

@@ -114,6 +114,14 @@ impl Writes {
         }))
     }
 
+    /// Fails if a put has a condition that a replica of an earlier release would ignore.
+    pub(super) fn check_conditions(&self, mutations: &[Mutation]) -> Result<(), NodeError> {
+        match mutations.iter().any(Mutation::is_conditional) {
+            true => self.local.require_version(ClusterVersion::V5, "a put with if_absent or unless_erased"),
+            false => Ok(()),
+        }
+    }
+
     async fn run_transaction(
         self: &Arc<Self>,
         mut request: TransactRequest,
@@ -140,6 +148,7 @@ impl Writes {
         let set_key = has_set_keys.then(|| idempotency::of_player_set(&request)).flatten();
         for write in &mut request.writes {
             check_json(&write.mutations)?;
+            self.check_conditions(&write.mutations)?;
             if !is_rollback {
                 refuse_server_fields(&write.mutations)?;
             }

@@ -133,7 +133,10 @@ impl Draft {
         }
         // A producer that sets no timestamp sends -1.
         let time_ms = if record.timestamp == -1 { stored_ms.cast_signed() } else { record.timestamp };
-        let message = Message { key: record.key.as_deref(), value: record.value.as_deref(), time_ms };
+        // A dead letter has the decompressed text, in which an erasure can find the player.
+        let text = record.value.as_deref().and_then(|value| self.mapper.decompress(value));
+        let message =
+            Message { key: record.key.as_deref(), value: text.as_deref().or(record.value.as_deref()), time_ms };
         let checked = |event: Event| {
             let valid = validate::event_time(event.event_time_ms).and_then(|()| check_event(&event));
             // A client that may only produce to the topic could otherwise forge a rollback.
@@ -167,7 +170,7 @@ mod tests {
     const ALL: Range = Range { partition: 1, start: 10, end: u64::MAX };
 
     fn draft(is_repeat: bool) -> Draft {
-        Draft::new(MessageMapper::new([], "t").unwrap(), is_repeat)
+        Draft::new(MessageMapper::new([], "t", true).unwrap(), is_repeat)
     }
 
     /// Returns one batch at offset 10 that was stored at 99 ms.

@@ -116,9 +116,13 @@ impl<'a> Partitions<'a> {
     }
 
     /// Reads the batch of an intent.
-    pub(super) async fn read_again(&mut self, ranges: &[Range]) -> Result<(Draft, Reservation), PipeError> {
+    pub(super) async fn read_again(
+        &mut self,
+        ranges: &[Range],
+        mapper: MessageMapper,
+    ) -> Result<(Draft, Reservation), PipeError> {
         let mut reservation = self.context.budget.immediate.reserve(APPEND_BYTES_MAX + draft::MEMORY_BYTES_MAX).await?;
-        let mut draft = Draft::new(self.mapper.clone(), true);
+        let mut draft = Draft::new(mapper, true);
         for mut range in ranges.iter().copied() {
             while range.start < range.end {
                 let results;

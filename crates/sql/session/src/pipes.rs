@@ -12,7 +12,7 @@
 pub(crate) mod filter;
 pub(crate) mod options;
 pub(crate) mod schedule;
-mod syntax;
+pub(crate) mod syntax;
 
 use std::{
     fmt,
@@ -52,6 +52,8 @@ pub(crate) enum Action {
     /// A sink has only its `filter_text`, because the filter depends on the game's properties.
     Create(PipeKind, Box<Definition>),
     SetPaused(PipeKind, bool),
+    /// The options that are valid depend on the stored definition.
+    Alter(PipeKind, options::Options),
     Drop(PipeKind),
     /// Sets the retention of a family's changes in milliseconds. 0 stops the tracking. Without a time, it stays.
     TrackFamily(Option<u64>),
@@ -77,7 +79,7 @@ impl PipeChange {
             Action::AlterTopic(_) => ("ALTER", "topic"),
             Action::DropTopic => ("DROP", "topic"),
             Action::Create(kind, _) => ("CREATE", kind.noun()),
-            Action::SetPaused(kind, _) => ("ALTER", kind.noun()),
+            Action::SetPaused(kind, _) | Action::Alter(kind, _) => ("ALTER", kind.noun()),
             Action::Drop(kind) => ("DROP", kind.noun()),
             Action::TrackFamily(_) => ("ALTER", "family"),
         };

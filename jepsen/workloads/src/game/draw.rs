@@ -285,10 +285,11 @@ impl Generator {
 
     fn change(&mut self) -> Change {
         let cell = self.cell();
-        match self.rng.weighted(&[5, 3, 1, 1]) {
+        match self.rng.weighted(&[5, 3, 1, 3, 1]) {
             0 => Change::Put(cell, self.rng.within(1, VALUE_MAX)),
             1 => Change::Increment(cell, self.rng.within(1, VALUE_MAX)),
             2 => Change::Delete(cell),
+            3 => Change::Backfill(cell, self.rng.within(1, VALUE_MAX)),
             _ => Change::DeleteRow,
         }
     }

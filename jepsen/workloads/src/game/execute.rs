@@ -287,6 +287,7 @@ async fn transact(
         let write = transaction.player(player);
         match *change {
             Change::Put(cell, value) => write.put(FAMILY, cell, value),
+            Change::Backfill(cell, value) => write.put(FAMILY, cell, value).if_absent().unless_erased(),
             Change::Increment(cell, amount) => write.increment(FAMILY, cell, amount),
             Change::Delete(cell) => write.delete(FAMILY, cell),
             Change::DeleteRow => write.delete_row(),

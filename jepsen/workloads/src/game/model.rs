@@ -101,7 +101,8 @@ impl Row {
 
     fn change(&mut self, change: &Change) {
         match *change {
-            Change::Put(cell, value) => self.write(cell, Some(value)),
+            Change::Backfill(cell, _) if self.cells.contains_key(cell) => {}
+            Change::Put(cell, value) | Change::Backfill(cell, value) => self.write(cell, Some(value)),
             Change::Increment(cell, amount) => {
                 let value = self.cells.get(cell).copied().unwrap_or(0) + amount;
                 self.write(cell, Some(value));
@@ -263,7 +264,9 @@ impl Model {
             }
             Action::Transact(writes) => {
                 for (player, change) in writes {
-                    self.row(player).change(change);
+                    if !(matches!(change, Change::Backfill(..)) && self.forgotten.contains(player)) {
+                        self.row(player).change(change);
+                    }
                 }
             }
             Action::Job { player, cell, amount } => {

@@ -86,6 +86,8 @@ pub(super) enum Assignment {
 #[derive(Debug)]
 pub(super) enum Change {
     Put(&'static str, i64),
+    /// The put of `galoo import --state`, which yields to an existing cell and to an erasure.
+    Backfill(&'static str, i64),
     Increment(&'static str, i64),
     Delete(&'static str),
     DeleteRow,

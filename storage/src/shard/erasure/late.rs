@@ -35,6 +35,11 @@ impl ApplyBatch {
         key::erased(self.keyspace, Token::of(player), &player_hash(player))
     }
 
+    /// Returns whether `player` has ever been erased.
+    pub(crate) fn is_erased(&self, player: &str) -> Result<bool> {
+        Ok(self.state.erased_until_ms > 0 && self.get(Family::Producers, &self.erased_key(player))?.is_some())
+    }
+
     /// Records that the current command erases `player`.
     pub(super) fn record_erased(&mut self, player: &str) -> Result<()> {
         // A restored row can be later than the shard's time.

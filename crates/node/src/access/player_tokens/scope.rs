@@ -101,6 +101,8 @@ impl PlayerToken {
             mutation.skips_periodic_leaderboards || mutation.summand.is_some() || mutation.restored_from_ms.is_some()
         };
         forbid(mutations.iter().any(changes_ranking), "change how a write counts in leaderboards")?;
+        // Its result would reveal the value of a cell that the token may only write.
+        forbid(mutations.iter().any(Mutation::is_conditional), "use if_absent or unless_erased")?;
         mutations.iter().try_for_each(|mutation| self.check_mutation(mutation))?;
         events.iter().try_for_each(|event| self.check_event(event))
     }

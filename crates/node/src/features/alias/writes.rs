@@ -125,6 +125,9 @@ impl Writes {
         }
 
         let mut results: Vec<Option<AliasResult>> = pairs.iter().map(|pair| refuse_entity(&kinds, pair)).collect();
+        if !source.is_empty() {
+            self.refuse_erased(&game, &pairs, &mut results).await?;
+        }
         let deadline = Instant::now() + CREATE_TIME_MAX;
         while let Some(first) = results.iter().position(Option::is_none) {
             if Instant::now() >= deadline {
@@ -146,6 +149,28 @@ impl Writes {
             result.pending = result.status() != Status::Refused && pending.contains(pair.from_id.as_str());
         }
         Ok(results)
+    }
+
+    /// Refuses the pairs of an import that name an erased id, because a file from before the erasure would restore it.
+    async fn refuse_erased(
+        &self,
+        game: &str,
+        pairs: &[AliasPair],
+        results: &mut [Option<AliasResult>],
+    ) -> Result<(), NodeError> {
+        let ids: Vec<String> = pairs.iter().flat_map(|pair| [pair.from_id.clone(), pair.to_id.clone()]).collect();
+        let tokens: Vec<Token> = ids.iter().map(|id| Token::of(id)).collect();
+        let views = self.reads.resolved_views(game, &tokens).await?;
+        let read = move || -> galoo_storage::Result<Vec<_>> {
+            ids.iter().map(|id| view_of(&views, Token::of(id)).erased_at(id)).collect()
+        };
+        for (erasures, decided) in blocking(read).await??.chunks(2).zip(results) {
+            if erasures.iter().any(Option::is_some) {
+                let reason = "one of the ids has been erased; if the player has returned, run `galoo alias`";
+                *decided = Some(result(Status::Refused, "", reason.to_owned()));
+            }
+        }
+        Ok(())
     }
 
     /// Decides the first pairs that have no result, as far as one transaction can.

@@ -24,6 +24,13 @@ fn unknown() -> NodeError {
     NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }
 }
 
+fn check_pipe_bytes(pipe: &Pipe) -> Result<(), Invalid> {
+    match pipe.encoded_len() {
+        ..=PIPE_BYTES_MAX => Ok(()),
+        bytes => Err(Invalid::TooLong { field: "the definition", bytes, bytes_max: PIPE_BYTES_MAX }),
+    }
+}
+
 impl Catalog {
     /// Waits until [`crate::LocalNode::meta`] includes every change that was acknowledged before the call.
     pub async fn refresh_meta(&self) -> Result<(), NodeError> {
@@ -151,13 +158,21 @@ impl Catalog {
     /// Declares a pipe, whose definition the caller has checked.
     pub async fn declare_pipe(self: &Arc<Self>, pipe: Pipe) -> Result<Pipe, NodeError> {
         validate::game_name(&pipe.game)?;
-        if pipe.encoded_len() > PIPE_BYTES_MAX {
-            let bytes = pipe.encoded_len();
-            let bytes_max = PIPE_BYTES_MAX;
-            return Err(Invalid::TooLong { field: "the definition", bytes, bytes_max }.into());
-        }
+        check_pipe_bytes(&pipe)?;
         self.ensure_system_game().await?;
         self.change_pipe(&pipe, pipe.kind(), Body::CreatePipe(pipe.clone())).await
+    }
+
+    /// Replaces the definition of a pipe, which the caller has read, changed and checked.
+    pub async fn alter_pipe(self: &Arc<Self>, pipe: Pipe) -> Result<Pipe, NodeError> {
+        self.local.require_version(galoo_proto::ClusterVersion::V5, "changing the options of a pipe")?;
+        check_pipe_bytes(&pipe)?;
+        self.change_pipe(&pipe, pipe.kind(), Body::AlterPipe(pipe.clone())).await.map_err(|error| match error {
+            NodeError::PipeExists(name) => {
+                NodeError::InvalidState(format!("another statement has just altered {name:?}; try again"))
+            }
+            other => other,
+        })
     }
 
     /// Pauses or resumes a pipe.

@@ -80,7 +80,7 @@ mod tests {
             "Mutation",
             "family qualifier put delete increment min max merge_patch append set_add set_remove delete_family \
              delete_row floor ceiling clamp ttl_ms expires_at_ms keep_expiry skips_periodic_leaderboards summand \
-             restored_from_ms is_maintenance restored_entries uses_own_expiry",
+             restored_from_ms is_maintenance restored_entries uses_own_expiry if_absent unless_erased",
         ),
         ("PlayerWrite", "player_id preconditions mutations events"),
         ("Precondition", "family qualifier equals absent exists version last_write within"),

@@ -23,7 +23,8 @@ impl OmittedValues {
     }
 
     fn new<'a>(is_requested: bool, mutations: impl Iterator<Item = &'a Mutation>) -> Self {
-        let is_put = |mutation: &Mutation| matches!(mutation.change, Some(Change::Put(_)));
+        let is_put =
+            |mutation: &Mutation| matches!(mutation.change, Some(Change::Put(_))) && !mutation.is_conditional();
         Self(if is_requested { mutations.map(is_put).collect() } else { Vec::new() })
     }
 

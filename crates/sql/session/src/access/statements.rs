@@ -112,7 +112,9 @@ impl Requirements {
             pipes::Action::CreateTopic(_) | pipes::Action::AlterTopic(_) | pipes::Action::DropTopic => {
                 (Need::Topic(change.name.clone(), Action::Define), None)
             }
-            pipes::Action::SetPaused(kind, _) | pipes::Action::Drop(kind) => (manage(kind), None),
+            pipes::Action::SetPaused(kind, _) | pipes::Action::Alter(kind, _) | pipes::Action::Drop(kind) => {
+                (manage(kind), None)
+            }
             pipes::Action::TrackFamily(_) => (on_game(Action::Define), None),
             pipes::Action::Create(kind, definition) => {
                 let other = match &**definition {
@@ -136,9 +138,11 @@ impl Requirements {
             }
             (_, pipes::Action::SetPaused(_, true)) => format!("{change} PAUSE"),
             (_, pipes::Action::SetPaused(_, false)) => format!("{change} RESUME"),
+            (_, pipes::Action::Alter(..)) => format!("{change} SET"),
             _ => change.to_string(),
         };
-        let resumed = matches!(change.action, pipes::Action::SetPaused(_, false)).then(|| change.name.clone());
+        let restarts = matches!(change.action, pipes::Action::SetPaused(_, false) | pipes::Action::Alter(..));
+        let resumed = restarts.then(|| change.name.clone());
         let action = change.tag().to_ascii_lowercase().replace(' ', "_");
         let is_of_cluster = matches!(own, Need::Topic(..));
         Self { needs: [own].into_iter().chain(other).collect(), audit: Some((action, detail)), is_of_cluster, resumed }

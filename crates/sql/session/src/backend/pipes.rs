@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     SqlError,
-    pipes::{Action, PipeChange, filter},
+    pipes::{Action, PipeChange, filter, syntax},
 };
 
 impl NodeSql {
@@ -29,7 +29,7 @@ impl NodeSql {
             },
             Action::Create(kind, definition) => {
                 // The checks of the definition depend on the game's data, so they can fail for a pipe that exists.
-                if *is_conditional && self.has_pipe(game, *kind, name).await? {
+                if *is_conditional && self.stored_pipe(game, *kind, name).await?.is_some() {
                     return Ok(());
                 }
                 let mut definition = Definition::clone(definition);
@@ -40,7 +40,9 @@ impl NodeSql {
                 let definition = Some(definition);
                 let pipe = Pipe { game: game_name, name: name.clone(), definition, ..Pipe::default() };
                 return match galoo_pipes::create(node, pipe).await {
-                    Err(NodeError::PipeExists(_)) if *is_conditional && self.has_pipe(game, *kind, name).await? => {
+                    Err(NodeError::PipeExists(_))
+                        if *is_conditional && self.stored_pipe(game, *kind, name).await?.is_some() =>
+                    {
                         Ok(())
                     }
                     created => created.map(drop).map_err(|error| sql_error(&error)),
@@ -55,6 +57,13 @@ impl NodeSql {
                     .await
                     .map(drop)
             }
+            Action::Alter(kind, options) => match self.stored_pipe(game, *kind, name).await? {
+                Some(mut pipe) => {
+                    syntax::alter(&mut pipe.definition, options.clone())?;
+                    galoo_pipes::alter(node, pipe).await
+                }
+                None => Err(NodeError::UnknownPipe { kind: kind.noun(), name: name.clone() }),
+            },
             Action::Drop(kind) => {
                 let game = game.to_owned();
                 let name = name.clone();
@@ -72,9 +81,9 @@ impl NodeSql {
         }
     }
 
-    async fn has_pipe(&self, game: &str, kind: PipeKind, name: &str) -> Result<bool, SqlError> {
+    async fn stored_pipe(&self, game: &str, kind: PipeKind, name: &str) -> Result<Option<Pipe>, SqlError> {
         self.node.catalog().refresh_meta().await.map_err(|error| sql_error(&error))?;
-        Ok(self.node.meta().pipes().any(|pipe| pipe.game == game && pipe.name == name && pipe.is(kind)))
+        Ok(self.node.meta().pipe(game, name).filter(|pipe| pipe.is(kind)).map(|pipe| Pipe::clone(pipe)))
     }
 
     /// Checks the location of a sink's files, and converts its condition to a filter.

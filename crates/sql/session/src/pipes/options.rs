@@ -40,7 +40,7 @@ pub(crate) fn invalid(name: &str, expected: &str) -> SqlError {
 }
 
 /// The options of a statement that have not been read yet.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq)]
 pub(crate) struct Options {
     values: BTreeMap<String, String>,
     /// The names that the parser has looked up, which are the valid ones.

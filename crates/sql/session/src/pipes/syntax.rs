@@ -99,6 +99,10 @@ fn statement(verb: &str, kind: Option<PipeKind>, mut rest: Tokens<'_>) -> Result
         ),
         ("alter", Some(kind)) if rest.eat("pause") => Action::SetPaused(kind, true),
         ("alter", Some(kind)) if rest.eat("resume") => Action::SetPaused(kind, false),
+        ("alter", Some(kind @ (PipeKind::Source | PipeKind::Sink))) => match rest.peek(&["set"]) {
+            Some(_) => Action::Alter(kind, Options::parse(rest, "set")?),
+            None => return Err(expected("PAUSE, RESUME or SET (name = value, ...)")),
+        },
         ("alter", Some(_)) => return Err(expected("PAUSE or RESUME")),
         (_, Some(kind)) => Action::Drop(kind),
     };
@@ -199,17 +203,49 @@ fn source(rest: &mut Tokens<'_>) -> Result<Source, SqlError> {
     expect(rest, "from topic")?;
     let topic = topic_name(rest)?;
     let mut options = Options::parse(rest, "with")?;
-    for name in MAPPING {
-        name.strip_suffix("_field").map_or(Ok(()), |alias| options.alias(alias, name))?;
-    }
-    let given = |name: &'static str| Some(MappingOption { name: name.to_owned(), value: options.text(name)? });
-    let mapping = MAPPING.into_iter().filter_map(given).collect();
+    let mapping = mapping(&mut options)?;
     let from_end = starts_earliest(&mut options)? == Some(false);
     options.finish().map(|()| Source { topic, mapping, from_end, ..Source::default() })
 }
 
-/// Reads the options that the webhooks of sinks and alerts share.
+fn mapping(options: &mut Options) -> Result<Vec<MappingOption>, SqlError> {
+    for name in MAPPING {
+        name.strip_suffix("_field").map_or(Ok(()), |alias| options.alias(alias, name))?;
+    }
+    let given = |name: &'static str| Some(MappingOption { name: name.to_owned(), value: options.text(name)? });
+    Ok(MAPPING.into_iter().filter_map(given).collect())
+}
+
+/// Applies the options of `ALTER ... SET` to a stored definition. An empty string removes an option of a source.
+///
+/// The format of files stays, because a batch that is repeated under another extension would be delivered twice.
+pub(crate) fn alter(definition: &mut Option<Definition>, mut options: Options) -> Result<(), SqlError> {
+    match definition {
+        Some(Definition::Source(source)) => {
+            for option in mapping(&mut options)? {
+                source
+                    .mapping
+                    .retain(|old| old.name.trim_end_matches("_field") != option.name.trim_end_matches("_field"));
+                source.mapping.extend((!option.value.is_empty()).then_some(option));
+            }
+        }
+        Some(Definition::Sink(Sink { destination: Some(Destination::Webhook(hook)), .. })) => {
+            *hook = sink_webhook(hook.clone(), &mut options)?;
+        }
+        Some(Definition::Sink(Sink { destination: Some(Destination::Files(files)), .. })) => {
+            *files = with_thresholds(files.clone(), &mut options)?;
+        }
+        _ => return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "a sink to a topic has no options to alter")),
+    }
+    options.finish()
+}
+
+/// Reads the options that the webhooks of all pipes share.
 pub(super) fn webhook(url: String, options: &mut Options) -> Result<Webhook, SqlError> {
+    changed_webhook(Webhook { url, ..Webhook::default() }, options)
+}
+
+fn changed_webhook(old: Webhook, options: &mut Options) -> Result<Webhook, SqlError> {
     let secret = options.text("secret");
     let attempts_max = options.integer("attempts", 1)?;
     let body_format = options.parsed("body_format", "'json', 'form' or 'text'", |text| match text {
@@ -219,21 +255,25 @@ pub(super) fn webhook(url: String, options: &mut Options) -> Result<Webhook, Sql
         _ => None,
     })?;
     Ok(Webhook {
-        url,
-        secret: secret.unwrap_or_default(),
-        attempts_max: attempts_max.unwrap_or(0),
-        headers: options.text("headers").unwrap_or_default(),
-        body: template(options, "body")?,
-        body_format: body_format.unwrap_or(BodyFormat::Json).into(),
-        ..Webhook::default()
+        secret: secret.unwrap_or(old.secret),
+        attempts_max: attempts_max.unwrap_or(old.attempts_max),
+        headers: options.text("headers").unwrap_or(old.headers),
+        body: template(options, "body")?.unwrap_or(old.body),
+        body_format: body_format.map_or(old.body_format, i32::from),
+        ..old
     })
 }
 
+fn sink_webhook(old: Webhook, options: &mut Options) -> Result<Webhook, SqlError> {
+    let hook = changed_webhook(old, options)?;
+    Ok(Webhook { batch_events_max: options.integer("batch_events", 1)?.unwrap_or(hook.batch_events_max), ..hook })
+}
+
 /// Reads a body template. An empty one is refused, because the definition would treat it as absent.
-fn template(options: &mut Options, name: &'static str) -> Result<String, SqlError> {
+fn template(options: &mut Options, name: &'static str) -> Result<Option<String>, SqlError> {
     match options.text(name) {
         Some(text) if text.is_empty() => Err(invalid(&format!("option {name:?}"), "a template that is not empty")),
-        text => Ok(text.unwrap_or_default()),
+        text => Ok(text),
     }
 }
 
@@ -243,11 +283,16 @@ fn files(location: String, options: &mut Options) -> Result<Files, SqlError> {
         "ndjson" => Some(Format::Ndjson),
         _ => None,
     })?;
+    let gzip = options.parsed("compression", "'gzip'", |text| (text == "gzip").then_some(()))?.is_some();
+    let format = format.unwrap_or(Format::Parquet).into();
+    with_thresholds(Files { location, format, gzip, ..Files::default() }, options)
+}
+
+fn with_thresholds(old: Files, options: &mut Options) -> Result<Files, SqlError> {
     Ok(Files {
-        location,
-        format: format.unwrap_or(Format::Parquet).into(),
-        flush_bytes: options.integer("flush_bytes", 1)?.unwrap_or(0),
-        flush_ms: options.parsed("flush_interval", DURATION, positive_duration_ms)?.unwrap_or(0),
+        flush_bytes: options.integer("flush_bytes", 1)?.unwrap_or(old.flush_bytes),
+        flush_ms: options.parsed("flush_interval", DURATION, positive_duration_ms)?.unwrap_or(old.flush_ms),
+        ..old
     })
 }
 
@@ -265,13 +310,7 @@ fn sink(rest: &mut Tokens<'_>) -> Result<Sink, SqlError> {
     let destination = match phrase {
         "to topic" => Destination::Topic(target),
         "to files" => Destination::Files(files(target, &mut options)?),
-        _ => {
-            let webhook = webhook(target, &mut options)?;
-            Destination::Webhook(Webhook {
-                batch_events_max: options.integer("batch_events", 1)?.unwrap_or(0),
-                ..webhook
-            })
-        }
+        _ => Destination::Webhook(sink_webhook(Webhook { url: target, ..Webhook::default() }, &mut options)?),
     };
     let from_start = starts_earliest(&mut options)? == Some(true);
     let destination = Some(destination);
@@ -303,7 +342,8 @@ fn alert(rest: &mut Tokens<'_>) -> Result<Alert, SqlError> {
     let url = string(rest).ok_or_else(|| expected("a string after TO WEBHOOK"))?;
     let mut options = Options::parse(rest, "with")?;
     let common = webhook(url, &mut options)?;
-    let webhook = Some(Webhook { resolved_body: template(&mut options, "resolved_body")?, ..common });
+    let webhook =
+        Some(Webhook { resolved_body: template(&mut options, "resolved_body")?.unwrap_or_default(), ..common });
     let max_staleness_ms = options.parsed("max_staleness", DURATION, duration_ms)?.unwrap_or(0);
     options.finish().map(|()| Alert {
         query,
@@ -402,7 +442,13 @@ mod tests {
                 ..Sink::default()
             })
         );
-        let files = Files { location: "d".to_owned(), format: Format::Ndjson.into(), flush_bytes: 9, flush_ms: 500 };
+        let files = Files {
+            location: "d".to_owned(),
+            format: Format::Ndjson.into(),
+            flush_bytes: 9,
+            flush_ms: 500,
+            gzip: false,
+        };
         assert_eq!(
             definition("CREATE SINK s TO FILES 'd' WITH (format = NDJSON, flush_bytes = 9, flush_interval = '500 ms')"),
             sink("", false, Destination::Files(files))

@@ -193,6 +193,11 @@ impl<'a> CopyIn<'a> {
             }
             return Ok(());
         }
+        if line.trim_ascii().is_empty() && fields.len() != self.columns() {
+            return Err(
+                malformed("the line is empty").with_hint("remove empty lines, or load events with galoo import")
+            );
+        }
         self.check_width(fields.len())?;
         let Some((rows, bytes)) = &mut self.sample else { return self.push_row(fields) };
         rows.push((self.line, fields));

@@ -74,7 +74,10 @@ pub(super) fn fields(line: &[u8], options: &Copy) -> Result<Vec<Option<String>>,
                 value.push(byte);
                 at += length;
             }
-            Some(b'\r') if !is_quoted => return Err(malformed("unquoted carriage return found in data")),
+            Some(b'\r') if !is_quoted => {
+                let hint = "lines must end with LF or CRLF, and a value with a carriage return needs quotes";
+                return Err(malformed("unquoted carriage return found in data").with_hint(hint));
+            }
             Some(byte) if is_quoted || char::from(byte) != options.delimiter => value.push(byte),
             _ => {
                 let value = std::mem::take(&mut value);
