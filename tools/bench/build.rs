@@ -4,6 +4,6 @@ use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
-    tonic_prost_build::configure().compile_fds(protox::compile(["etcd.proto", "echo.proto"], ["proto"])?)?;
+    tonic_prost_build::configure().compile_fds(protox::compile(["etcd.proto"], ["proto"])?)?;
     Ok(())
 }

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from harness import Figure, Tools, ask, create_game, node, psql, scratch, table
 from load_generator import positive_integer
-from pg_trades import postgres
+from postgres_server import postgres
 from rounds import ratio, rotated
 
 PLAYERS, ROUNDS = 1_000_000, 3

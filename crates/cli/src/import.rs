@@ -73,7 +73,7 @@ pub struct ImportArgs {
     #[command(flatten)]
     table: StateArgs,
     /// Product or database that exported the input: posthog, mixpanel, amplitude, segment, ga4, firebase, unity,
-    /// playfab, gameanalytics, aws, snowplow, galoo, dynamodb, mongodb, cassandra, none or auto
+    /// playfab, gameanalytics, aws, snowplow, galoo, dynamodb, mongodb, cassandra, postgres, mysql, none or auto
     #[arg(long, default_value = "auto", value_name = "NAME")]
     from: Origin,
     /// Format of the input: ndjson, json, csv, tsv or parquet [default: detected]
@@ -147,7 +147,9 @@ impl std::str::FromStr for Origin {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match (text.parse::<VendorOption>(), text.parse::<Store>()) {
-            (Err(error), Err(_)) => Err(format!("{error}, or one of the databases dynamodb, mongodb and cassandra")),
+            (Err(error), Err(_)) => {
+                Err(format!("{error}, or one of the databases dynamodb, mongodb, cassandra, postgres and mysql"))
+            }
             (vendor, store) => Ok(Self { vendor: vendor.unwrap_or_default(), store: store.unwrap_or_default() }),
         }
     }

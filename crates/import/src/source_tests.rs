@@ -82,7 +82,7 @@ fn model(content: &[u8]) -> Vec<OwnedLine> {
     if pieces.last().is_some_and(|last| last.is_empty()) {
         pieces.pop();
     }
-    pieces.into_iter().map(|line| classify(line).into()).collect()
+    pieces.into_iter().map(|line| classify(line, LINE_BYTES_MAX).into()).collect()
 }
 
 /// Generates `count` numbered lines that compress poorly enough to fill many blocks.

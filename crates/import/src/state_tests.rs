@@ -182,9 +182,19 @@ fn text_stays_as_it_is_and_a_doubt_names_its_option() {
         "id,steam_id,nick,save\nTotal,76561198000000001,null,\\x00ff\nsum,76561198000000002, xX ,\\x\nc,\\N,[1],\n";
     let expected = r#"Total steam_id="76561198000000001" nick="null" save={"$bytes":"AP8="}; sum steam_id="76561198000000002" nick=" xX " save={"$bytes":""}; c nick="[1]""#;
     assert_eq!(cells(text), expected);
+    assert_eq!(cells("id,guild_id\n1.0,5.0\n"), r#"1 guild_id="5""#);
+    let nested = r#"{"name":"projects/x/documents/users/a/inv/sword"}"#;
+    assert_eq!(cells(nested), r#"a _path="inv/sword""#);
     for (text, words) in [
         ("id,nick\na,1337\nb,42\nc,cy\n", "--type nick=string"),
         ("id,nick\na,NULL\n", "--null NULL"),
+        ("id,cards\na,\"1,2\"\n", "--type cards=string"),
+        ("id,gold\na,12345678901234567.89\n", "would round"),
+        ("id\tnote\na\tline\\nnext\n", "--from postgres"),
+        (r#"{"id":"a","best":1e400}"#, "out of range"),
+        (r#"{"user_id":{"0":7,"1":8},"gold":{"0":1,"1":2}}"#, "is the object"),
+        (r#"{"playerName":"Ann","data":[{"id":1}]}"#, "--player-field"),
+        (r#"{"level":3,"Items":[{"id":1}]}"#, "--player-field"),
         ("id,gold,gold\na,1,2\n", "twice"),
         ("id,gold\n7.65612E+15,1\n", "scientific notation"),
         ("id,guild_id\na,7.65612E+15\n", "scientific notation"),
@@ -240,4 +250,20 @@ fn backslashes_escape_quotes_as_cqlsh_writes_them() {
     let expected = "a note=\"C:\\\\new, \\\"x\\\"\\nbye\u{a0}\" blob={\"$bytes\":\"AP8=\"}";
     assert_eq!(cells_with(text, |options| options.format.store = Store::Cassandra), expected);
     assert_eq!(cells("id,path,n\na,\"C:\\dir\\\",1\n"), r#"a path="C:\\dir\\" n=1"#);
+
+    let text = "id\tnote\tn\na\t\"x\"\\t\\\\new\\\nline\t\\N\n";
+    assert_eq!(cells_with(text, |options| options.format.store = Store::Sql), r#"a note="\"x\"\t\\new\nline""#);
+}
+
+#[test]
+fn the_parts_of_a_document_that_are_left_out_are_named() {
+    for (text, words) in [
+        (r#"{"users":{"a":{"gold":5}},"profiles":{"a":{"nick":"x"}}}"#, r#"key "profiles""#),
+        (r#"{"Items":[{"id":{"S":"a"}}],"LastEvaluatedKey":{"id":{"S":"a"}}}"#, "one page"),
+    ] {
+        let source = Source::from_reader("input", Box::new(std::io::Cursor::new(text)), None, None).unwrap();
+        let options = StateOptions { family: Some("p".to_owned()), ..StateOptions::default() };
+        let warnings = StateInput::of_source(source, &options).unwrap().warnings();
+        assert!(warnings.concat().contains(words), "{warnings:?}");
+    }
 }

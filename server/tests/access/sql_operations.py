@@ -77,7 +77,7 @@ def session_rows():
     cursor = "BEGIN; DECLARE c CURSOR FOR SELECT * FROM events"
     for kind, statement, before in [
         ("Begin", "BEGIN", ""),
-        ("SetIsolation", "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "BEGIN"),
+        ("SetTransaction", "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "BEGIN"),
         ("Commit", "COMMIT", "BEGIN"),
         ("Rollback", "ROLLBACK", "BEGIN"),
         ("Savepoint", "SAVEPOINT s", "BEGIN"),

@@ -27,7 +27,8 @@ def round_trips(binary):
             for n in range(30)
         ]
         values = [json.dumps(record).encode() for record in records]
-        cluster.produce("raw", [(f"key{n}", gzip.compress(value) if n % 2 else value) for n, value in enumerate(values)])
+        values[::2] = map(gzip.compress, values[::2])
+        cluster.produce("raw", [(f"key{n}", value) for n, value in enumerate(values)])
         cluster.wait_for("source", "load", lag=0, loaded=30, dead_letters=0)
         original = cluster.sql(EVENTS)
         found = [(player, time.timestamp(), kind) for player, time, kind, _ in original]

@@ -22,6 +22,6 @@ fn an_import_of_state_refuses_repeated_cells_and_skips_erased_players() {
 }
 
 #[test]
-fn the_output_of_sinks_loads_unchanged_and_pipes_are_altered_in_place() {
+fn the_output_of_sinks_loads_unchanged_and_pipes_keep_their_position_when_altered() {
     run_script("migration/streams.py", "import confluent_kafka, psycopg", &["round_trips", "alterations"]);
 }

@@ -243,6 +243,9 @@ fn a_rotated_file_is_known_by_its_content() {
     write("events.log.1", 2_100..3_000);
     write("events.log", 3_000..3_500);
     assert_eq!(counts(&run(&dir, &[])), [1_390, 2_110]);
+    let copy = game.dir.path().join("head.log");
+    fs::write(&copy, text(&all[..3])).expect("writes");
+    assert_refused(&run(&copy, &[]), "starts with the same event as events.log");
     game.assert_events(3_500);
 
     assert_eq!(undone(&run(&dir.join("10:00.zst"), &["--undo"])), 2_100);

@@ -1,21 +1,19 @@
-//! The numbered players of a benchmark's game: their ids, their shards, and bulk writes and reads of one integer cell.
+//! The numbered players of a benchmark's game: their ids, their shards, and bulk writes of one integer cell.
 
 use std::{collections::BTreeMap, ops::Range};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_client::Client;
 use galoo_proto::{
     Token,
-    data::{GetManyRequest, GetRequest, TransactRequest},
+    data::TransactRequest,
     limits::TRANSACTION_PLAYERS_MAX,
     value::{Mutation, PlayerWrite, Value, mutation::Change, value::Kind},
 };
 
 /// Transactions in flight during a bulk write.
 const WRITES_IN_FLIGHT: usize = 32;
-/// Players in one request of a bulk read.
-const READ_PLAYERS: usize = 1_000;
 
 /// The family and qualifier of a cell.
 #[derive(Clone, Copy)]
@@ -77,23 +75,5 @@ impl Players {
         let request = TransactRequest { game: self.game.clone(), writes, ..Default::default() };
         self.client.transact(request).await?.map_err(|rejection| anyhow!("write rejected: {}", rejection.detail))?;
         Ok(())
-    }
-
-    /// Reads an integer cell of the first `count` players. Fails if a player does not have it.
-    pub async fn get(&self, count: usize, cell: CellName) -> anyhow::Result<Vec<i64>> {
-        let (family, qualifier) = (cell.0.to_owned(), cell.1.to_owned());
-        let of_each = GetRequest { game: self.game.clone(), family, qualifier, ..Default::default() };
-        let ids: Vec<String> = (0..count).map(player_id).collect();
-        let mut values = Vec::with_capacity(count);
-        for chunk in ids.chunks(READ_PLAYERS) {
-            let request = GetManyRequest { of_each: Some(of_each.clone()), player_ids: chunk.to_vec() };
-            for player in self.client.get_many(request).await? {
-                match player.cells.first().and_then(|found| found.value.as_ref()) {
-                    Some(Value { kind: Some(Kind::Int(value)) }) => values.push(*value),
-                    other => bail!("{} has {other:?} in {}:{}, not an integer", player.player_id, cell.0, cell.1),
-                }
-            }
-        }
-        Ok(values)
     }
 }

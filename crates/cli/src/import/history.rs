@@ -48,6 +48,8 @@ struct Listing {
     /// The keys of the sources that were undone and not imported again.
     undone: Vec<String>,
     markers: Vec<String>,
+    /// The name of an imported file that starts with the input's first event, although the input does not continue it.
+    similar: Option<String>,
 }
 
 impl Listing {
@@ -59,22 +61,25 @@ impl Listing {
             let manifest = Manifest::latest(key, &markers);
             manifest.producer() != key.as_str() && !manifest.is_marked(&markers)
         });
-        Ok(Self { sources, undone, markers })
+        Ok(Self { sources, undone, markers, similar: None })
     }
 
     /// Reads the sources with the name of `input`. If it continues none of them, but is a file that was imported under
     /// another name, reads the sources with that name instead. Also returns the source that it continues.
     async fn of_input(client: &Client, game: &str, input: &Start) -> Result<(Self, Option<String>), Failure> {
-        let own = Self::read(client, game, &input.own_key).await?;
+        let mut own = Self::read(client, game, &input.own_key).await?;
         let continued = own.find(client, game, input).await?;
         let (None, Some(group), Some(first)) = (&continued, input.content_group(), &input.first) else {
             return Ok((own, continued));
         };
         for marker in client.list_producers(game, &group).await? {
-            let renamed = Identity::of(&manifest::name_in_marker(&marker), &[]).source_key();
-            let other = Self::read(client, game, &renamed).await?;
+            let name = manifest::name_in_marker(&marker);
+            let other = Self::read(client, game, &Identity::of(&name, &[]).source_key()).await?;
             if let Some(key) = other.continued_by(client, game, first).await? {
                 return Ok((other, Some(key)));
+            }
+            if other.sources.iter().any(|key| other.manifest(key).starts_in(&other.markers, first)) {
+                own.similar = Some(name);
             }
         }
         Ok((own, None))
@@ -126,6 +131,8 @@ pub(super) struct Start {
     prefix: Vec<u8>,
     /// The first batch, unless the input is empty.
     first: Option<RunContent>,
+    /// Whether the events have ids, so that an overlap with another file is harmless.
+    has_ids: bool,
 }
 
 impl Start {
@@ -137,6 +144,7 @@ impl Start {
             own_key: input.own_key.clone(),
             prefix: input.prefix.to_vec(),
             first: first.map(|batch| batch.content),
+            has_ids: input.plan.id_field().is_some(),
         })
     }
 
@@ -217,6 +225,12 @@ impl History {
                 return Err(refused(format_args!(
                     "an earlier version of Galoo imported another file named {name}, and this one may be an edited \
                      copy, so this import stored nothing.\n{HOW_TO_REPLACE} An undo needs the original file."
+                )));
+            }
+            None if let Some(similar) = listing.similar.as_ref().filter(|_| !input.has_ids) => {
+                return Err(refused(format_args!(
+                    "{name} starts with the same event as {similar}, which was imported before, but is shorter or has \
+                     been edited, so this import stored nothing.\n{HOW_TO_REPLACE} An undo needs the original file."
                 )));
             }
             None => {

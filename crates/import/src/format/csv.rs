@@ -11,7 +11,7 @@ use csv_core::{ReadRecordResult, ReaderBuilder};
 use super::{
     cells::{Column, push_string, trimmed},
     header::{Cells, Table},
-    quotes::{Quoting, without_cqlsh_escapes},
+    quotes::{Quoting, without_escapes},
 };
 use crate::{
     counted,
@@ -140,8 +140,8 @@ impl Rows {
         let decoded: Result<Vec<&str>, _> = self.splitter.cells(count).map(std::str::from_utf8).collect();
         let mut decoded = decoded.map_err(|_| "invalid UTF-8; specify --encoding if the file has another encoding")?;
         let unescaped: Vec<String>;
-        if self.table.quoting == Quoting::Cqlsh {
-            unescaped = decoded.iter().copied().map(without_cqlsh_escapes).collect();
+        if matches!(self.table.quoting, Quoting::Cqlsh | Quoting::Unquoted) {
+            unescaped = decoded.iter().copied().map(without_escapes).collect();
             decoded = unescaped.iter().map(String::as_str).collect();
         }
         let cells: Vec<&str> = decoded.iter().map(|cell| trimmed(cell)).collect();

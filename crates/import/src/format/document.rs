@@ -15,6 +15,9 @@ use crate::{
 /// The field in which a record gets the key that it had in its wrapper.
 pub(crate) const KEY_FIELD: &str = "_key";
 
+/// The keys by which DynamoDB and Firestore say that a listing continues.
+const NEXT_PAGE_KEYS: [&[u8]; 3] = [br#""LastEvaluatedKey""#, br#""NextToken""#, br#""nextPageToken""#];
+
 /// Returns whether `text` needs this reader (`true`), is better read line by line unless it has a wrapper (`false`), or
 /// is not JSON (`None`).
 pub(super) fn is_document(text: &str) -> Option<bool> {
@@ -59,6 +62,9 @@ pub(super) struct Elements {
     /// The number of open brackets of the wrapper, without that around the records.
     wrapper_depth: usize,
     is_among_records: bool,
+    /// The first key beside the records' own that has other objects, and whether a further page follows the document.
+    skipped: Option<String>,
+    has_next_page: bool,
     /// The most recent value, without whitespace between tokens, and its full length.
     text: Vec<u8>,
     bytes: u64,
@@ -77,6 +83,8 @@ impl Elements {
             previous: 0,
             wrapper_depth: 0,
             is_among_records: false,
+            skipped: None,
+            has_next_page: false,
             text: Vec::new(),
             bytes: 0,
         }
@@ -146,6 +154,7 @@ impl Elements {
         let (open, close) = if self.is_keyed() { (b'{', b'}') } else { (b'[', b']') };
         let has_key = self.wrapper.as_ref().is_some_and(|wrapper| wrapper.key.is_some());
         let mut follows_key = false;
+        let mut outer_key = Vec::new();
         while let Some(byte) = self.next_byte()? {
             match byte {
                 b',' | b':' | b' ' | b'\t' | b'\r' | b'\n' => continue,
@@ -154,10 +163,24 @@ impl Elements {
                 _ if self.is_among_records => return Ok(Some(byte)),
                 _ if byte == open && (follows_key || !has_key) => self.is_among_records = true,
                 _ if !has_key => return Ok(Some(byte)),
-                b'{' | b'[' => self.wrapper_depth += 1,
+                b'{' | b'[' => {
+                    let is_beside = self
+                        .wrapper
+                        .as_ref()
+                        .and_then(|wrapper| wrapper.key.as_ref())
+                        .is_some_and(|(_, depth)| *depth == 1);
+                    if is_beside && self.wrapper_depth == 2 && byte == b'{' && self.skipped.is_none() {
+                        self.skipped = Some(String::from_utf8_lossy(&outer_key).into_owned());
+                    }
+                    self.wrapper_depth += 1;
+                }
                 b'}' | b']' => self.wrapper_depth = self.wrapper_depth.saturating_sub(1),
                 b'"' => {
                     self.read_value(byte)?;
+                    if self.wrapper_depth == 1 {
+                        self.has_next_page |= NEXT_PAGE_KEYS.contains(&&self.text[..]);
+                        outer_key.clone_from(&self.text);
+                    }
                     let key = self.wrapper.as_ref().and_then(|wrapper| wrapper.key.as_ref());
                     follows_key =
                         key.is_some_and(|(key, depth)| key.as_bytes() == self.text && *depth == self.wrapper_depth);
@@ -203,5 +226,15 @@ impl Records for Elements {
             false => Line::Text(&self.text),
         };
         Ok(Some((number, line)))
+    }
+
+    fn warnings(&self, _mapped: &[&str]) -> Vec<String> {
+        match &self.skipped {
+            _ if self.has_next_page => {
+                vec!["the input is one page of a longer listing; import the others too".to_owned()]
+            }
+            Some(key) => vec![format!("the objects under the key {key} were not imported")],
+            None => Vec::new(),
+        }
     }
 }

@@ -172,9 +172,7 @@ impl Table {
         let requoted = |delimiter, width| BufReader::new(Requoted::new(text.as_bytes(), delimiter, width, quoting));
         let split = |delimiter: u8| match quoting {
             Quoting::Doubled => (delimiter, rows(text.as_bytes(), delimiter, HEADER_ROWS_MAX)),
-            Quoting::Backslash | Quoting::Cqlsh => {
-                (delimiter, rows(requoted(delimiter, 0), delimiter, HEADER_ROWS_MAX))
-            }
+            _ => (delimiter, rows(requoted(delimiter, 0), delimiter, HEADER_ROWS_MAX)),
         };
         let splits: Vec<_> = delimiters.into_iter().map(split).collect();
 

@@ -26,8 +26,10 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) enum Quoting {
     Doubled,
     Backslash,
-    /// With a backslash, in text that has [its own escapes](without_cqlsh_escapes).
+    /// With a backslash, in text that has [its own escapes](without_escapes).
     Cqlsh,
+    /// As it is, because no cell is quoted. The text has [escapes](without_escapes).
+    Unquoted,
 }
 
 impl Quoting {
@@ -38,14 +40,15 @@ impl Quoting {
         let is_tsv = || text.lines().take(2).any(|line| line.contains('\t'));
         match store {
             Store::Cassandra => Self::Cqlsh,
-            Store::Auto if text.match_indices("\\\"").any(continues) && !is_tsv() => Self::Backslash,
+            Store::Sql if is_tsv() => Self::Unquoted,
+            Store::Auto | Store::Sql if text.match_indices("\\\"").any(continues) && !is_tsv() => Self::Backslash,
             _ => Self::Doubled,
         }
     }
 }
 
-/// Reverses the escapes with which `cqlsh` formats text before it writes CSV: `\\`, `\n`, `\r`, `\t` and `\xa0`.
-pub(super) fn without_cqlsh_escapes(cell: &str) -> String {
+/// Reverses the escapes of `cqlsh`, PostgreSQL and MySQL, such as `\\`, `\n` and `\xa0`.
+pub(super) fn without_escapes(cell: &str) -> String {
     let mut text = String::with_capacity(cell.len());
     let mut rest = cell;
     while let Some((before, after)) = rest.split_once('\\') {
@@ -55,6 +58,10 @@ pub(super) fn without_cqlsh_escapes(cell: &str) -> String {
             (Some(b'n'), _) => ('\n', 1),
             (Some(b'r'), _) => ('\r', 1),
             (Some(b't'), _) => ('\t', 1),
+            (Some(b'0'), _) => ('\0', 1),
+            (Some(b'b'), _) => ('\x08', 1),
+            (Some(b'v'), _) => ('\x0b', 1),
+            (Some(b'f'), _) => ('\x0c', 1),
             (next, _) => ('\\', usize::from(next == Some(&b'\\'))),
         };
         text.push_str(before);
@@ -118,7 +125,7 @@ impl Lookahead<'_> {
     }
 
     /// Like [`Self::rewrite_row`], for a table that escapes with backslashes.
-    fn rewrite_escaped_row(&self, output: &mut Vec<u8>) -> Option<usize> {
+    fn rewrite_escaped_row(&self, has_quotes: bool, output: &mut Vec<u8>) -> Option<usize> {
         let is_end = |byte: &u8| [self.delimiter, b'\n', b'\r'].contains(byte);
         let mut is_quoted = false;
         let mut is_started = false;
@@ -127,6 +134,7 @@ impl Lookahead<'_> {
             let (byte, length) = match &self.text[at..] {
                 [] if !self.is_final => return None,
                 [b'\\', next, ..] if is_end(next) || b"\"\\".contains(next) => (*next, 2),
+                [b'"', ..] if !has_quotes => (b'"', 1),
                 [b'"', b'"', ..] if is_quoted => (b'"', 2),
                 [b'"', ..] => {
                     (is_quoted, at) = (!is_quoted, at + 1);
@@ -146,7 +154,9 @@ impl Lookahead<'_> {
             };
             output.extend((!is_started).then_some(b'"'));
             output.push(byte);
-            output.extend((byte == b'"').then_some(b'"'));
+            // Without quotes, an escaped backslash is left to `without_escapes`.
+            let is_doubled = byte == b'"' || (byte == b'\\' && length == 2 && !has_quotes);
+            output.extend(is_doubled.then_some(byte));
             (is_started, at) = (true, at + length);
         }
     }
@@ -243,7 +253,7 @@ impl<R: Read> Requoted<R> {
             let lookahead = Lookahead { text, is_final, delimiter: self.delimiter, width: self.width };
             let length = match self.quoting {
                 Quoting::Doubled => lookahead.rewrite_row(&mut self.row),
-                Quoting::Backslash | Quoting::Cqlsh => lookahead.rewrite_escaped_row(&mut self.row),
+                other => lookahead.rewrite_escaped_row(other != Quoting::Unquoted, &mut self.row),
             };
             if let Some(length) = length {
                 self.is_lost |= length == LINE_BYTES_MAX;

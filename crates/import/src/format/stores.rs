@@ -36,6 +36,8 @@ pub enum Store {
     Firebase,
     /// The CSV of `cqlsh`.
     Cassandra,
+    /// PostgreSQL or MySQL, whose TSV has escapes instead of quotes.
+    Sql,
 }
 
 impl FromStr for Store {
@@ -48,7 +50,10 @@ impl FromStr for Store {
             "dynamodb" | "mongodb" => Ok(Self::Typed),
             "firebase" => Ok(Self::Firebase),
             "cassandra" => Ok(Self::Cassandra),
-            _ => Err(format!("{text:?} is not one of dynamodb, mongodb, firebase, cassandra, none and auto")),
+            "postgres" | "mysql" => Ok(Self::Sql),
+            _ => Err(format!(
+                "{text:?} is not one of dynamodb, mongodb, firebase, cassandra, postgres, mysql, none and auto"
+            )),
         }
     }
 }
@@ -59,7 +64,7 @@ impl Store {
         match self {
             Self::Auto => MONGODB_TAGS.iter().chain(OTHER_MARKS).any(|mark| text.contains(mark)),
             Self::Typed | Self::Firebase => true,
-            Self::None | Self::Cassandra => false,
+            Self::None | Self::Cassandra | Self::Sql => false,
         }
     }
 }
@@ -153,9 +158,12 @@ pub(super) fn plain(line: &str, is_state: bool) -> Option<String> {
     let dynamodb =
         || attributes(only_member(record).filter(|(key, _)| *key == "Item").map_or(record, |(_, item)| item));
     let firestore = || {
-        let name = record.member("name")?.string().filter(|name| name.contains("/documents/"))?;
-        let key = format!("\"{KEY_FIELD}\":{}", serde_json::Value::from(name.rsplit('/').next()?));
-        Some([vec![key], record.member("fields").map_or(Some(Vec::new()), attributes)?].concat())
+        // The name is `.../documents/COLLECTION/ID`, which the path of a nested document follows.
+        let name = record.member("name")?.string()?;
+        let parts = name.split_once("/documents/")?.1.splitn(3, '/').skip(1);
+        let keys = [KEY_FIELD, "_path"].iter().zip(parts);
+        let keys = keys.map(|(field, part)| format!("\"{field}\":{}", serde_json::Value::from(part))).collect();
+        Some([keys, record.member("fields").map_or(Some(Vec::new()), attributes)?].concat())
     };
     let mongodb = || extended(record, is_state).filter(|plain| plain != line);
     dynamodb().or_else(firestore).map(|members| object(&members)).or_else(mongodb)
@@ -187,5 +195,9 @@ impl Records for Untyped {
 
     fn is_torn(&self) -> bool {
         self.records.is_torn()
+    }
+
+    fn warnings(&self, mapped: &[&str]) -> Vec<String> {
+        self.records.warnings(mapped)
     }
 }

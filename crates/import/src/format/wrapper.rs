@@ -8,7 +8,9 @@ use super::{
     stores,
 };
 use crate::{
+    fields::Role,
     json::Value,
+    names,
     plan::{Plan, PlanOptions},
     repair,
     state::StateOptions,
@@ -20,7 +22,9 @@ const CANDIDATES_MAX: usize = 32;
 const EVENT_KEYS: &[&str] = &["events", "data", "results", "records", "Records", "rows", "items", "batch"];
 /// The keys under which a document has players. Under any other, such as `items`, objects may be a player's values.
 const PLAYER_KEYS: &[&str] = &["players", "users", "accounts", "profiles"];
-const ROW_KEYS: &[&str] = &["data", "results", "records", "rows", "documents", "Items"];
+const ROW_KEYS: &[&str] = &["data", "results", "records", "rows"];
+/// The keys under which DynamoDB and Firestore list their rows.
+const TYPED_ROW_KEYS: &[&str] = &["Items", "documents"];
 
 /// The position of the records in a document.
 #[derive(Debug, Clone)]
@@ -156,12 +160,16 @@ impl Wrapper {
         let outer = || keys.iter().filter(|key| key.depth == 1);
         let is_player = |key: &Key<'_>| match options.player_field.as_deref().and_then(|path| path.split_once('.')) {
             Some((first, _)) if first == key.name() => true,
-            _ => options.may_be_player(key.name()) && !key.value.starts_with(['[', '{']),
+            _ if key.value.starts_with(['[', '{']) => false,
+            _ => options.may_be_player(key.name()) || names::tier(Role::Player, key.name()).is_some(),
         };
         if is_followed || outer().any(is_player) {
             return None;
         }
         let has_rows = |key: &&Key<'_>| {
+            if TYPED_ROW_KEYS.contains(&key.name()) && key.is_array_of_objects() {
+                return first_element(key.value).is_none_or(|first| stores::plain(&first, true).is_some());
+            }
             let has_players = PLAYER_KEYS.contains(&key.name().to_lowercase().as_str());
             if !has_players && !ROW_KEYS.contains(&key.name()) {
                 return false;
@@ -169,7 +177,9 @@ impl Wrapper {
             let rows = if key.value.starts_with('{') { keyed_rows(key.value) } else { Vec::new() };
             key.is_array_of_objects() || are_alike(&rows) || (has_players && !rows.is_empty())
         };
-        let is_keyed = || store == Store::Firebase || are_alike(&keyed_rows(text));
+        // By default, pandas writes an object for each column.
+        let has_columns = || outer().any(|key| options.may_be_player(key.name()));
+        let is_keyed = || store == Store::Firebase || (!has_columns() && are_alike(&keyed_rows(text)));
         outer().find(has_rows).map(Key::wrapper).or_else(|| is_keyed().then_some(Self::DOCUMENT))
     }
 }

@@ -7,13 +7,15 @@ use galoo_proto::{
     value::{Mutation, Value, value::Kind},
 };
 
-use super::{Flaw, StateOptions, Write, put, types::Types};
+use super::{
+    Flaw, StateOptions, Write, put,
+    types::{Types, has_whole_floats},
+};
 use crate::{
-    counted,
     fields::{FieldPath, Role},
     format::{INDEX_FIELD, is_total},
     json::{self, Members},
-    mapper::{id_of, whole_number},
+    mapper::id_of,
     mapping::shown,
     names, repair,
     sample::Sample,
@@ -61,7 +63,6 @@ pub(super) struct Layout {
     types: Types,
     is_csv: bool,
     members: Members,
-    non_finite: u64,
     /// For a CSV file, the sum of each column's numbers so far, and the number of rows.
     sums: (Vec<f64>, u64),
 }
@@ -109,7 +110,9 @@ impl Layout {
         let mut columns: Vec<String> =
             sample.members().filter(|(name, _)| seen.insert(name.clone())).map(|(name, _)| name.into_owned()).collect();
         if columns.is_empty() {
-            return Ok(None);
+            let mut lines = texts.iter().filter_map(|text| std::str::from_utf8(text).ok());
+            let error = lines.find_map(|line| repair::read(line, &mut Members::unlimited()).err());
+            return error.map_or(Ok(None), |error| Err(format!("the first lines contain no valid row: {error}")));
         }
 
         let hint = |problem: String| match is_csv {
@@ -121,9 +124,7 @@ impl Layout {
             let path = sample.resolve(name).ok_or_else(missing)?;
             let texts =
                 || sample.values(&path).flatten().filter_map(|found| Some(found.value().string()?.into_owned()));
-            let has_floats = is_csv
-                && texts().all(|text| text.parse::<f64>().is_ok())
-                && texts().any(|text| json::Value::parse(&text).and_then(whole_number).is_some());
+            let has_floats = is_csv && has_whole_floats(texts());
             Ok(Key { path, has_floats })
         };
         let player = match &options.player_field {
@@ -156,7 +157,6 @@ impl Layout {
             types,
             is_csv,
             members: Members::unlimited(),
-            non_finite: 0,
             sums: Default::default(),
         }))
     }
@@ -193,14 +193,13 @@ impl Layout {
 
     /// Returns warnings about the rows read so far.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let nulled = format!("read {} as null", counted(self.non_finite, "NaN or infinite value"));
-        self.types.warnings().into_iter().chain((self.non_finite > 0).then_some(nulled)).collect()
+        self.types.warnings()
     }
 
     /// Converts a row, which is given as a JSON object.
     pub(super) fn map(&mut self, row: &str) -> Result<Write, Flaw> {
         let repaired = repair::read(row, &mut self.members).map_err(|error| Flaw::Invalid(error.to_string()))?;
-        self.non_finite += repaired.as_ref().map_or(0, |repaired| repaired.non_finite);
+        self.types.non_finite += repaired.as_ref().map_or(0, |repaired| repaired.non_finite);
         let row = repaired.as_ref().map_or(row, |repaired| &repaired.text);
 
         let player = self.key_text(&self.player, "player", row)?;
@@ -219,7 +218,7 @@ impl Layout {
         let found = found.ok_or_else(|| Flaw::Invalid(format!("the row has no value in the {role} field {name}")))?;
         let mut value = found.value();
         if self.is_csv {
-            self.types.check_text(name, value.text.trim_matches('"'))?;
+            self.types.check_text(name, &value.string().unwrap_or_default())?;
         }
         if key.has_floats {
             value = json::Value::parse(value.text.trim_matches('"')).unwrap_or(value);

@@ -12,9 +12,10 @@ use galoo_proto::{
 
 use super::{Flaw, StateOptions};
 use crate::{
+    counted,
     format::{Cell, Column, Store, trimmed},
     json,
-    mapper::is_shortened,
+    mapper::{is_shortened, whole_number},
     mapping::shown,
     names,
     repair::is_non_finite,
@@ -52,6 +53,8 @@ struct TextColumn {
     /// Reads numbers and booleans as people write them.
     scalars: Column,
     is_id: bool,
+    /// Whether it has ids that pandas has written as `12.0`.
+    has_floats: bool,
     /// The first cell that was stored with spaces around it.
     padded: Option<String>,
 }
@@ -63,6 +66,24 @@ pub(super) struct Types {
     columns: foldhash::HashMap<String, TextColumn>,
     family_kinds: HashMap<String, ValueKind>,
     null: Option<String>,
+    /// Whether a comma in a number may instead separate the elements of a list, and a backslash may be an escape.
+    doubts_commas: bool,
+    doubts_backslashes: bool,
+    /// The number of NaN and infinite values that were read as null.
+    pub(super) non_finite: u64,
+}
+
+/// Returns whether all cells are numbers, and some are integers with a fraction of zero.
+pub(super) fn has_whole_floats(cells: impl Iterator<Item = impl AsRef<str>>) -> bool {
+    let is_whole = |cell: &str| json::Value::parse(cell).and_then(whole_number).is_some();
+    let mut numbers = cells.map(|cell| cell.as_ref().parse::<f64>().ok().map(|_| is_whole(cell.as_ref())));
+    numbers.try_fold(false, |has_any, is_whole| Some(has_any | is_whole?)) == Some(true)
+}
+
+/// Returns whether a number is written in full, but so large that a float loses its units.
+fn is_too_precise(text: &str) -> bool {
+    let integer = text.trim_start_matches('-').split_once('.').map(|(integer, _)| integer);
+    integer.is_some_and(|integer| integer.len() > 16 && integer.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Chooses the kind of a column of text from its first cells, none of which is null.
@@ -108,7 +129,15 @@ impl Types {
             return Err(format!("--type names {name:?}, but the columns with values are {}", columns.join(", ")));
         }
         let family_kinds = delimiter.map(|_| options.family_kinds.clone()).unwrap_or_default();
-        let mut types = Self { given, columns: Default::default(), family_kinds, null: options.null.clone() };
+        let mut types = Self {
+            given,
+            columns: Default::default(),
+            family_kinds,
+            null: options.null.clone(),
+            doubts_commas: delimiter != Some(b';') && options.format.decimal.is_none(),
+            doubts_backslashes: delimiter == Some(b'\t') && options.format.store == Store::Auto,
+            non_finite: 0,
+        };
         let Some(delimiter) = delimiter else { return Ok(types) };
 
         let mut cells: HashMap<_, Vec<_>> = HashMap::new();
@@ -129,7 +158,10 @@ impl Types {
             // Words such as `null` and `none` are names, unless the column also has numbers.
             let has_words = scalars.scalar_type().is_none() && cells.iter().any(|cell| !is_non_finite(cell));
             let kind = detected_kind(cells, is_id || has_words || scalars.is_text(), options.format.store);
-            types.columns.insert(name.clone(), TextColumn { kind, scalars, is_id, padded: None });
+            types.columns.insert(
+                name.clone(),
+                TextColumn { kind, scalars, is_id, has_floats: is_id && has_whole_floats(cells.iter()), padded: None },
+            );
         }
         Ok(types)
     }
@@ -138,12 +170,16 @@ impl Types {
         self.null.as_deref().map_or(cell == "\\N", |null| cell == null)
     }
 
-    /// Fails for the text `NULL`, which may be a value or stand for none, unless `--null` says which.
+    /// Fails for text that has two meanings, unless an option says which it has.
     pub(super) fn check_text(&self, column: &str, text: &str) -> Result<(), Flaw> {
         match text {
             _ if self.is_null(text) => Err(Flaw::Invalid(format!("{column} is null"))),
             "NULL" if self.null.is_none() => Err(Flaw::Doubt(format!(
                 "column {column} has the text NULL; specify --null NULL if it stands for no value, or else --null ''"
+            ))),
+            _ if self.doubts_backslashes && text.contains('\\') => Err(Flaw::Doubt(format!(
+                "column {column} has a backslash; specify --from postgres or --from mysql if it is an escape, or else \
+                 --from none"
             ))),
             _ => Ok(()),
         }
@@ -178,6 +214,9 @@ impl Types {
         let invalid = |reason: String| Flaw::Invalid(format!("column {column}: {reason}"));
         let mistyped = |kind| invalid(format!("{} is not of the type {}", shown(value.text), kind_name(kind)));
         let typed = |text: &str, kind| match kind {
+            ValueKind::Any if is_too_precise(text) => Err(invalid(format!(
+                "a float would round {text}; specify --type {column}=string or --type {column}=float"
+            ))),
             // An integer beyond 64 bits can still be a string.
             ValueKind::String if !text.starts_with(['"', '{']) => Ok(Value::parse_as(text, kind)),
             _ => {
@@ -207,12 +246,28 @@ impl Types {
                 if own.padded.is_none() && cell.trim() != cell {
                     own.padded = Some(shown(&cell));
                 }
-                Ok(Value::parse_as(&cell, kind))
+                let id = own.has_floats.then(|| json::Value::parse(&cell).and_then(whole_number)).flatten();
+                Ok(Value::parse_as(id.unwrap_or(&cell), kind))
             }
             ValueKind::Bytes | ValueKind::Json => Value::parse_as(&cell, kind).map(Some).ok_or_else(|| mistyped(kind)),
             _ if trimmed(&cell).is_empty() => Ok(None),
             _ => match (own.scalars.read(trimmed(&cell)).map_err(Flaw::Doubt)?, own.scalars.scalar_type()) {
-                (None | Some(Cell::NonFinite), _) => Ok(None),
+                (None, _) => Ok(None),
+                (Some(Cell::NonFinite), _) => {
+                    self.non_finite += 1;
+                    Ok(None)
+                }
+                (Some(Cell::Json(text)), _)
+                    if kind == ValueKind::Any
+                        && self.doubts_commas
+                        && cell.contains(',')
+                        && !text.starts_with(['[', '{']) =>
+                {
+                    Err(Flaw::Doubt(format!(
+                        "column {column} has {cell:?}; specify --decimal point or --decimal comma if it is a number, or \
+                         --type {column}=string if it is a list"
+                    )))
+                }
                 (Some(Cell::Json(text)), _) => typed(&text, kind),
                 (Some(Cell::Text), _) if kind != ValueKind::Any => {
                     Value::parse_as(trimmed(&cell), kind).map(Some).ok_or_else(|| mistyped(kind))
@@ -236,6 +291,8 @@ impl Types {
         };
         let mut warnings: Vec<String> = self.columns.iter().flat_map(of_column).collect();
         warnings.sort();
+        let nulled = format!("read {} as null", counted(self.non_finite, "NaN or infinite value"));
+        warnings.extend((self.non_finite > 0).then_some(nulled));
         warnings
     }
 }

@@ -413,7 +413,7 @@ impl Connection {
 
     /// Passes a utility statement to the session, and queues its warnings.
     async fn run_utility(&mut self, kind: &Kind, text: &str) -> Result<CommandResult, Failure> {
-        let outcome = self.session.execute(&self.shared.sql, &mut self.objects, kind, text).await;
+        let outcome = self.session.execute(&self.shared.sql, &mut self.objects, kind).await;
         self.send_warnings();
 
         match outcome? {

@@ -332,7 +332,7 @@ impl Connection {
         }
 
         // The end of a transaction closes all portals, including its own.
-        if self.session.is_in_block() || !matches!(kind, Kind::Commit | Kind::Rollback) {
+        if !matches!(kind, Kind::Commit { .. } | Kind::Rollback { .. }) {
             self.objects.portals.insert(name.to_owned(), portal);
         }
         Ok(())

@@ -204,11 +204,18 @@ impl Queries {
                 return Ok(empty_result());
             }
             // Without a session, no snapshot can be held across statements.
-            Kind::Begin(_, Some(level)) | Kind::SetIsolation(level) if level.holds_snapshot() => {
+            Kind::Begin(_, modes) | Kind::SetTransaction(_, modes)
+                if let Some(level) = modes.isolation
+                    && level.holds_snapshot() =>
+            {
                 let message = format!("isolation level {} requires the Postgres protocol", level.name());
                 return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
             }
-            Kind::Nothing(_) | Kind::Begin(..) | Kind::SetIsolation(_) | Kind::Commit | Kind::Rollback => {
+            Kind::Nothing(_)
+            | Kind::Begin(..)
+            | Kind::SetTransaction(..)
+            | Kind::Commit { .. }
+            | Kind::Rollback { .. } => {
                 return Ok(empty_result());
             }
             _ => {

@@ -41,6 +41,7 @@ use crate::{
     SqlError,
     access::Access,
     catalog::PUBLIC,
+    statement::Modes,
     transaction::{Isolation, Transaction, TransactionSnapshot},
     write::SessionWrites,
 };
@@ -65,7 +66,7 @@ const IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
 
 const ISOLATION: &str = "transaction_isolation";
 /// The setting that selects the isolation level of new transactions.
-pub(crate) const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
+const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
 
 /// The setting that makes the current transaction reject writes.
 pub(crate) const READ_ONLY: &str = "transaction_read_only";
@@ -340,9 +341,9 @@ impl Settings {
         std::mem::take(&mut self.ignored).into_iter().filter_map(builtin).map(warning).collect()
     }
 
-    /// Starts a transaction block at the given isolation level, or else at the current one.
-    pub fn begin_block(&mut self, level: Option<Isolation>) -> Result<(), SqlError> {
-        self.set_isolation(level.unwrap_or(self.isolation()))?;
+    /// Starts a transaction block at the current isolation level.
+    pub fn begin_block(&mut self) -> Result<(), SqlError> {
+        self.set_isolation(self.isolation())?;
         self.transaction.is_block = true;
         Ok(())
     }
@@ -360,6 +361,24 @@ impl Settings {
     /// Sets the isolation level of the current transaction.
     pub fn set_isolation(&mut self, level: Isolation) -> Result<(), SqlError> {
         self.transaction.set_isolation(level)
+    }
+
+    /// Sets the modes of the current transaction, or with [`Scope::Session`] the default of later ones.
+    fn set_modes(&mut self, scope: Scope, Modes { isolation, is_read_only }: Modes) -> Result<(), SqlError> {
+        if let Some(is_read_only) = is_read_only {
+            let name = if scope == Scope::Session { DEFAULT_READ_ONLY } else { READ_ONLY };
+            self.set(scope, name, if is_read_only { "on" } else { "off" })?;
+        }
+        match isolation {
+            Some(level) if scope == Scope::Session => self.set(scope, DEFAULT_ISOLATION, level.name()),
+            Some(level) => self.set_isolation(level),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the modes of the current transaction.
+    fn modes(&self) -> Modes {
+        Modes { isolation: Some(self.isolation()), is_read_only: Some(self.is_read_only()) }
     }
 
     fn isolation(&self) -> Isolation {

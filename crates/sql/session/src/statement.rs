@@ -9,6 +9,7 @@
 mod cursors;
 mod grants;
 mod prepared;
+mod transactions;
 mod users;
 
 use std::{
@@ -27,6 +28,7 @@ use galoo_query::limits::TOO_COMPLEX;
 pub use self::{
     cursors::{Declare, Direction, Fetch},
     prepared::{Execute, Prepare},
+    transactions::Modes,
     users::{Password, UserChange},
 };
 use crate::{
@@ -35,8 +37,7 @@ use crate::{
     copy::export::Export,
     ingest::IngestChange,
     pipes::PipeChange,
-    session::{DEFAULT_ISOLATION, DEFAULT_READ_ONLY, READ_ONLY, Scope},
-    transaction::Isolation,
+    session::Scope,
     write::Write,
 };
 
@@ -72,14 +73,20 @@ impl RawStatement {
 /// The classification of a statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Kind {
-    /// `BEGIN` or `START TRANSACTION`, with its tag and its isolation level, if it names one.
-    Begin(&'static str, Option<Isolation>),
-    /// `SET TRANSACTION ISOLATION LEVEL`.
-    SetIsolation(Isolation),
+    /// `BEGIN` or `START TRANSACTION`, with its tag.
+    Begin(&'static str, Modes),
+    /// `SET TRANSACTION`, or with [`Scope::Session`] the default of later transactions.
+    SetTransaction(Scope, Modes),
     /// `COMMIT` or `END`.
-    Commit,
+    Commit {
+        /// `AND CHAIN`: a transaction with the same modes begins at once.
+        chains: bool,
+    },
     /// `ROLLBACK` or `ABORT`.
-    Rollback,
+    Rollback {
+        /// As for [`Self::Commit`].
+        chains: bool,
+    },
     /// `ROLLBACK TO SAVEPOINT`, which recovers a failed transaction block.
     RollbackTo(String),
     /// `SAVEPOINT`.
@@ -140,7 +147,7 @@ pub enum Kind {
 impl Kind {
     /// Whether the statement may run in a failed transaction block.
     pub fn ends_failed_block(&self) -> bool {
-        matches!(self, Self::Commit | Self::Rollback | Self::RollbackTo(_))
+        matches!(self, Self::Commit { .. } | Self::Rollback { .. } | Self::RollbackTo(_))
     }
 
     /// Whether the statement is DDL, which takes effect at once and is not undone by a rollback.
@@ -167,7 +174,7 @@ impl Kind {
             Self::Query | Self::Execute(_) | Self::Declare(_) => "query",
             Self::Fetch(_) | Self::Move(_) => "fetch",
             Self::Write(_) => "write",
-            Self::Commit => "commit",
+            Self::Commit { .. } => "commit",
             Self::Define(_) | Self::User(_) | Self::Pipe(_) | Self::Ingest(_) => "ddl",
             Self::Export(_) => "export",
             _ => "other",
@@ -374,36 +381,30 @@ fn kind_of(piece: &RawStatement) -> Kind {
     if let Some(at) = prepared::find_execute(&words) {
         return prepared::execute(piece, at).unwrap_or_else(Kind::Refused);
     }
+    if let Some(kind) = transactions::parse(&words) {
+        return kind.unwrap_or_else(Kind::Refused);
+    }
+    let ending = |length: usize, kind: Kind| ending_at(&words, length, kind);
     match words.at(0).as_str() {
-        "begin" => with_isolation(&words, |level| Kind::Begin("BEGIN", level)),
-        "start" if words.is(1, "transaction") => {
-            with_isolation(&words, |level| Kind::Begin("START TRANSACTION", level))
-        }
-        "commit" if words.is(1, "prepared") => refused("COMMIT PREPARED"),
-        "commit" | "end" => Kind::Commit,
-        "rollback" if words.is(1, "prepared") => refused("ROLLBACK PREPARED"),
-        "rollback" if (1..=3).any(|index| words.is(index, "to")) => savepoint(&words, Kind::RollbackTo),
-        "rollback" | "abort" => Kind::Rollback,
-        "savepoint" => savepoint(&words, Kind::Savepoint),
-        "release" => savepoint(&words, Kind::Release),
         "set" => set(&words),
-        "reset" if words.is(1, "all") => Kind::Reset(None),
-        "reset" if words.is(1, "session") || words.is(1, "role") => Kind::Nothing("RESET"),
-        "reset" if words.is(1, "time") && words.is(2, "zone") => Kind::Reset(Some("TimeZone".to_owned())),
-        "reset" => match words.name(1).0 {
-            name if name.is_empty() => syntax("RESET needs the name of a parameter"),
-            name => Kind::Reset(Some(name)),
+        "reset" if words.is(1, "all") => ending(2, Kind::Reset(None)),
+        "reset" if words.is(1, "session") => ending(3, Kind::Nothing("RESET")),
+        "reset" if words.is(1, "role") => ending(2, Kind::Nothing("RESET")),
+        "reset" if words.is(1, "time") && words.is(2, "zone") => ending(3, Kind::Reset(Some("TimeZone".to_owned()))),
+        "reset" => match words.name(1) {
+            (name, _) if name.is_empty() => syntax("RESET needs the name of a parameter"),
+            (name, length) => ending(length, Kind::Reset(Some(name))),
         },
         "show" => show(&words),
-        "discard" if words.is(1, "plans") => Kind::Nothing("DISCARD PLANS"),
-        "discard" if words.is(1, "sequences") => Kind::Nothing("DISCARD SEQUENCES"),
-        "discard" if words.is(1, "all") => Kind::DiscardAll,
+        "discard" if words.is(1, "plans") => ending(2, Kind::Nothing("DISCARD PLANS")),
+        "discard" if words.is(1, "sequences") => ending(2, Kind::Nothing("DISCARD SEQUENCES")),
+        "discard" if words.is(1, "all") => ending(2, Kind::DiscardAll),
         "discard" => syntax("expected DISCARD ALL, PLANS, SEQUENCES or TEMP"),
         "prepare" if words.is(1, "transaction") && words.0.len() == 3 => refused("PREPARE TRANSACTION"),
         "prepare" => prepared::prepare(piece).unwrap_or_else(Kind::Refused),
         "deallocate" if words.is(1, "prepare") && words.0.len() > 2 => name_or_all(&words, 2, Kind::Deallocate),
         "deallocate" => name_or_all(&words, 1, Kind::Deallocate),
-        "unlisten" => Kind::Nothing("UNLISTEN"),
+        "unlisten" => ending(2, Kind::Nothing("UNLISTEN")),
         "declare" => cursors::declare(piece).unwrap_or_else(Kind::Refused),
         "fetch" => cursors::fetch(&words).map_or_else(Kind::Refused, Kind::Fetch),
         "move" => cursors::fetch(&words).map_or_else(Kind::Refused, Kind::Move),
@@ -434,23 +435,15 @@ fn name_or_all(words: &Keywords<'_>, at: usize, kind: fn(Option<String>) -> Kind
     }
 }
 
-/// Classifies a statement that ends with the name of a savepoint.
-fn savepoint(words: &Keywords<'_>, kind: fn(String) -> Kind) -> Kind {
-    match words.0 {
-        [_, .., Token::Word(word)] if word.quote_style.is_some() => kind(word.value.clone()),
-        [_, .., Token::Word(word)] => kind(word.value.to_ascii_lowercase()),
-        _ => syntax("expected the name of a savepoint"),
-    }
+/// Returns `kind` if the statement has `length` tokens.
+fn ending_at(words: &Keywords<'_>, length: usize, kind: Kind) -> Kind {
+    if words.0.len() == length { kind } else { Kind::Refused(unended(&words.at(0))) }
 }
 
-/// Returns the setting that `READ ONLY` or `READ WRITE` among a statement's transaction modes changes, and its value.
-pub fn access_mode(text: &str) -> Option<(Scope, &'static str, &'static str)> {
-    let piece = single(text).ok()?;
-    let words = Keywords(&piece.tokens);
-    let at = (1..words.0.len()).rfind(|at| words.is(at - 1, "read") && matches!(&*words.at(*at), "only" | "write"))?;
-    let value = if words.is(at, "only") { "on" } else { "off" };
-    let is_default = words.is(2, "characteristics");
-    Some(if is_default { (Scope::Session, DEFAULT_READ_ONLY, value) } else { (Scope::Local, READ_ONLY, value) })
+/// Returns the error for tokens after the end of a statement. It does not quote them, because they may be a secret.
+fn unended(verb: &str) -> SqlError {
+    syntax_error(&format!("expected the end of the {} statement", verb.to_ascii_uppercase()))
+        .with_hint("separate statements with semicolons")
 }
 
 fn unsupported(command: &str) -> SqlError {
@@ -471,41 +464,18 @@ fn syntax(message: &str) -> Kind {
     Kind::Refused(syntax_error(message))
 }
 
-/// Classifies a statement by the `ISOLATION LEVEL` among its transaction modes. See also [`access_mode`].
-fn with_isolation(words: &Keywords<'_>, kind: impl FnOnce(Option<Isolation>) -> Kind) -> Kind {
-    let Some(at) = (0..words.0.len()).rfind(|at| words.is(*at, "isolation")) else { return kind(None) };
-    let first = words.at(at + 2);
-    let second = words.at(at + 3);
-    match Isolation::parse(&first).or_else(|| Isolation::parse(&format!("{first} {second}"))) {
-        Some(level) if words.is(at + 1, "level") => kind(Some(level)),
-        _ => syntax("expected ISOLATION LEVEL SERIALIZABLE, REPEATABLE READ, READ COMMITTED or READ UNCOMMITTED"),
-    }
-}
-
 fn set(words: &Keywords<'_>) -> Kind {
-    let set_default = |level: Isolation| Kind::Set {
-        scope: Scope::Session,
-        name: DEFAULT_ISOLATION.to_owned(),
-        value: Some(level.name().to_owned()),
-    };
-    let after_scope = 1 + usize::from(words.is(1, "session") || words.is(1, "local"));
-    if words.is(after_scope, "transaction") {
-        return match words.is(after_scope + 1, "snapshot") {
-            true => refused("SET TRANSACTION SNAPSHOT"),
-            false => with_isolation(words, |level| level.map_or(Kind::Nothing("SET"), Kind::SetIsolation)),
-        };
-    }
     let (scope, at) = match words.at(1).as_str() {
-        "session" if words.is(2, "characteristics") => {
-            return with_isolation(words, |level| level.map_or(Kind::Nothing("SET"), set_default));
-        }
-        "session" if words.is(2, "authorization") => return Kind::Nothing("SET"),
-        "constraints" | "role" => return Kind::Nothing("SET"),
+        "session" if words.is(2, "authorization") => return ending_at(words, 4, Kind::Nothing("SET")),
+        "constraints" => return ending_at(words, 4, Kind::Nothing("SET")),
         "session" => (Scope::Session, 2),
-        "local" if words.is(2, "role") => return Kind::Nothing("SET"),
         "local" => (Scope::Local, 2),
         _ => (Scope::Session, 1),
     };
+    if words.is(at, "role") {
+        let is_assigned = words.0.get(at + 1) == Some(&Token::Eq) || words.is(at + 1, "to");
+        return ending_at(words, at + 2 + usize::from(is_assigned), Kind::Nothing("SET"));
+    }
     let (name, rest) = if words.is(at, "time") && words.is(at + 1, "zone") {
         ("TimeZone".to_owned(), at + 2)
     } else if words.is(at, "names") {
@@ -526,24 +496,31 @@ fn set(words: &Keywords<'_>) -> Kind {
         [sign, number] if sign == "-" || sign == "+" => Some(format!("{sign}{number}")),
         // The offset of `SET TIME ZONE INTERVAL '+05:30' HOUR TO MINUTE` or `INTERVAL '2' HOUR`.
         [_, offset, fields @ ..] if words.is(rest, "interval") => {
+            if !matches!(fields.len(), 0 | 1 | 3) {
+                return Kind::Refused(unended("set"));
+            }
             let is_hours = !fields.is_empty() && offset.parse::<f64>().is_ok();
             Some(format!("INTERVAL '{offset}{}'", if is_hours { " hours" } else { "" }))
         }
+        // Commas separate the values of a list.
+        values if words.0.len() - rest != 2 * values.len() - 1 => return Kind::Refused(unended("set")),
         values => Some(values.join(", ")),
     };
     Kind::Set { scope, name, value }
 }
 
 fn show(words: &Keywords<'_>) -> Kind {
-    match words.at(1).as_str() {
-        "all" => Kind::ShowAll,
-        "time" if words.is(2, "zone") => Kind::Show("TimeZone".to_owned()),
-        "transaction" if words.is(2, "isolation") => Kind::Show("transaction_isolation".to_owned()),
-        "session" if words.is(2, "authorization") => Kind::Show("session_authorization".to_owned()),
-        _ => match words.name(1).0 {
-            name if name.is_empty() => syntax("SHOW needs the name of a parameter"),
-            name => Kind::Show(name),
-        },
+    let (name, length) = match words.at(1).as_str() {
+        "all" => return ending_at(words, 2, Kind::ShowAll),
+        "time" if words.is(2, "zone") => ("TimeZone".to_owned(), 3),
+        "transaction" if words.is(2, "isolation") => ("transaction_isolation".to_owned(), 4),
+        "session" if words.is(2, "authorization") => ("session_authorization".to_owned(), 3),
+        _ => words.name(1),
+    };
+    if name.is_empty() {
+        syntax("SHOW needs the name of a parameter")
+    } else {
+        ending_at(words, length, Kind::Show(name))
     }
 }
 
@@ -604,6 +581,7 @@ pub(crate) fn text_of(token: &Token) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transaction::Isolation;
 
     fn kind(sql: &str) -> Kind {
         classify(&split(sql).unwrap()[0])
@@ -654,15 +632,24 @@ mod tests {
 
     #[test]
     fn transaction_and_session_statements_are_classified_by_keyword() {
-        assert_eq!(kind("BEGIN isolation level serializable"), Kind::Begin("BEGIN", Some(Isolation::Serializable)));
+        let modes = |isolation, is_read_only| Modes { isolation, is_read_only };
         assert_eq!(
-            kind("set transaction read only, isolation level repeatable read"),
-            Kind::SetIsolation(Isolation::RepeatableRead)
+            kind("BEGIN WORK isolation level serializable not deferrable"),
+            Kind::Begin("BEGIN", modes(Some(Isolation::Serializable), None))
+        );
+        assert_eq!(
+            kind("set transaction read only, isolation level repeatable read, deferrable"),
+            Kind::SetTransaction(Scope::Local, modes(Some(Isolation::RepeatableRead), Some(true)))
+        );
+        assert_eq!(
+            kind("set session characteristics as transaction read write"),
+            Kind::SetTransaction(Scope::Session, modes(None, Some(false)))
         );
         assert!(matches!(kind("begin isolation level snapshot"), Kind::Refused(_)));
-        assert_eq!(kind("start transaction read only"), Kind::Begin("START TRANSACTION", None));
-        assert_eq!(kind("END"), Kind::Commit);
-        assert_eq!(kind("abort"), Kind::Rollback);
+        assert_eq!(kind("start transaction"), Kind::Begin("START TRANSACTION", Modes::default()));
+        assert_eq!(kind("END AND NO CHAIN"), Kind::Commit { chains: false });
+        assert_eq!(kind("abort transaction and chain"), Kind::Rollback { chains: true });
+        assert!(matches!(kind("commit prepared 'a'"), Kind::Refused(error) if error.code == "0A000"));
         assert_eq!(kind("rollback to savepoint a"), Kind::RollbackTo("a".to_owned()));
         assert_eq!(kind("ROLLBACK TRANSACTION TO A"), Kind::RollbackTo("a".to_owned()));
         assert_eq!(kind("show all"), Kind::ShowAll);
@@ -674,6 +661,36 @@ mod tests {
         assert!(matches!(kind("discard plan"), Kind::Refused(_)));
         assert_eq!(kind("select 1"), Kind::Query);
         assert_eq!(kind("\"begin\""), Kind::Query);
+    }
+
+    #[test]
+    fn a_statement_without_its_semicolon_swallows_nothing() {
+        for first in [
+            "BEGIN",
+            "START TRANSACTION READ WRITE",
+            "COMMIT",
+            "ROLLBACK",
+            "SAVEPOINT a",
+            "RELEASE a",
+            "ROLLBACK TO SAVEPOINT a",
+            "SET TRANSACTION READ WRITE",
+            "SET a = 1",
+            "SET a TO b, c",
+            "SET TIME ZONE INTERVAL '2' HOUR",
+            "SET ROLE a",
+            "SET CONSTRAINTS ALL DEFERRED",
+            "RESET a",
+            "RESET ALL",
+            "SHOW a.b",
+            "DISCARD ALL",
+            "UNLISTEN *",
+        ] {
+            assert!(!matches!(kind(first), Kind::Refused(_)), "{first}");
+            for second in ["INSERT INTO t VALUES (1, 2)", "DELETE FROM events"] {
+                let sql = format!("{first}\n{second}");
+                assert!(matches!(kind(&sql), Kind::Refused(error) if error.code == "42601"), "{sql}");
+            }
+        }
     }
 
     #[test]
@@ -690,7 +707,6 @@ mod tests {
         assert_eq!(kind("set time zone interval '+05:30' hour to minute"), set("TimeZone", Some("INTERVAL '+05:30'")));
         assert_eq!(kind("set names 'utf8'"), set("client_encoding", Some("utf8")));
         assert_eq!(kind("set a to default"), set("a", None));
-        assert_eq!(kind("set session characteristics as transaction read only"), Kind::Nothing("SET"));
         assert!(matches!(kind("set local a = 1"), Kind::Set { scope: Scope::Local, .. }));
         assert!(matches!(kind("set a"), Kind::Refused(error) if error.code == "42601"));
     }

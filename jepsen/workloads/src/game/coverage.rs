@@ -72,7 +72,7 @@ const STATEMENTS: &[(&str, &str, &[Entry])] = &[
             ("Ingest", NoStep("the model has no ingest policy and no quarantine")),
             ("Pipe", PIPES),
             ("Prepare Execute", NoStep("runs another statement")),
-            ("User SetIsolation Rollback RollbackTo Savepoint Release Set Reset DiscardAll Deallocate", NO_DATA),
+            ("User SetTransaction Rollback RollbackTo Savepoint Release Set Reset DiscardAll Deallocate", NO_DATA),
             ("Query Export Show ShowAll Declare Fetch Move Close Nothing Refused", ReadOnly),
         ],
     ),

@@ -21,6 +21,23 @@ ROLLBACK TO outer_step;
 SELECT min(score) FROM public.events;
 END;
 
+-- case: chained-transactions
+CREATE TEMP TABLE chained (n bigint);
+BEGIN ISOLATION LEVEL REPEATABLE READ;
+INSERT INTO chained VALUES (1);
+COMMIT AND CHAIN;
+SHOW transaction_isolation;
+DELETE FROM chained WHERE true;
+ROLLBACK AND CHAIN;
+DELETE FROM chained WHERE true;
+ROLLBACK;
+SELECT n FROM chained;
+-- expect: error
+COMMIT AND CHAIN;
+-- expect: error
+BEGIN INSERT INTO chained VALUES (2);
+DROP TABLE chained;
+
 -- case: copy-to-the-client
 COPY (SELECT n, item AS "item, quoted", won FROM events ORDER BY n) TO STDOUT WITH CSV HEADER;
 

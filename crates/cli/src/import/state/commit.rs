@@ -97,7 +97,8 @@ pub(super) async fn commit(
                 pending.extend((!writes.is_empty()).then_some(writes));
                 continue;
             }
-            Ok(Err(rejection)) => rejection.detail,
+            // A repetition gets the same rejection, even if its cause is gone.
+            Ok(Err(rejection)) => format!("{} (to try again, import this line from another file)", rejection.detail),
             Err(Error::Status { code: Code::InvalidArgument, message }) => message,
             Err(error) => return Err(error.into()),
         };

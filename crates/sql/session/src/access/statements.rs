@@ -40,8 +40,8 @@ impl Requirements {
         match kind {
             // These affect only the session.
             Kind::Begin(..)
-            | Kind::SetIsolation(_)
-            | Kind::Rollback
+            | Kind::SetTransaction(..)
+            | Kind::Rollback { .. }
             | Kind::RollbackTo(_)
             | Kind::Savepoint(_)
             | Kind::Release(_)
@@ -56,9 +56,12 @@ impl Requirements {
             // These fail without an effect.
             Kind::Refused(_) | Kind::User(Err(_)) | Kind::Pipe(Err(_)) => Self::default(),
             // The planner checks the tables of a query, and the writer those of a write or commit.
-            Kind::Query | Kind::Prepare(_) | Kind::Execute(_) | Kind::Declare(_) | Kind::Write(_) | Kind::Commit => {
-                Self::default()
-            }
+            Kind::Query
+            | Kind::Prepare(_)
+            | Kind::Execute(_)
+            | Kind::Declare(_)
+            | Kind::Write(_)
+            | Kind::Commit { .. } => Self::default(),
             // The permissions of an open cursor are in use, so they are checked before every statement.
             Kind::Fetch(_) | Kind::Move(_) => Self::default(),
             Kind::Define(_) => {
@@ -207,14 +210,14 @@ impl Access {
     ///
     /// A rollback is always admitted. A commit is not counted, so that no limit discards an admitted transaction.
     pub async fn admit(shared: &Shared, identity: &Identity, kind: &Kind, text: &str) -> Result<(), SqlError> {
-        if *kind == Kind::Rollback {
+        if matches!(kind, Kind::Rollback { .. }) {
             return Ok(());
         }
         let access = &identity.access;
         // Only cursors and transactions outlast a statement, and they use neither topics nor destinations.
         access.state().used.retain(|need| !matches!(need, Need::Topic(..) | Need::Export(_)));
         access.resume().await?;
-        if *kind != Kind::Commit {
+        if !matches!(kind, Kind::Commit { .. }) {
             let game = identity.is_game.then_some(identity.database.as_str());
             access.limit_rate(game, 1).map_err(|error| sql_error(&error))?;
         }

@@ -133,7 +133,7 @@ impl Session {
         self.note_statement(kind);
         let admitted = Access::admit(shared, &self.identity, kind, text).await;
         // As in PostgreSQL, a commit that fails ends its transaction block.
-        if admitted.is_err() && *kind == Kind::Commit {
+        if admitted.is_err() && matches!(kind, Kind::Commit { .. }) {
             self.block = TransactionState::None;
         }
         admitted

@@ -13,7 +13,7 @@ use super::{Scope, Session, SessionObjects, TransactionState};
 use crate::{
     Shared, SqlError,
     access::run_command,
-    statement::{self, Kind},
+    statement::{Kind, Modes},
     write::read_only_transaction,
 };
 
@@ -43,35 +43,32 @@ impl Session {
         shared: &Shared,
         objects: &mut dyn SessionObjects,
         kind: &Kind,
-        text: &str,
     ) -> Result<Outcome, SqlError> {
         if kind.is_ddl() && self.lock_settings().is_read_only() {
             return Err(read_only_transaction("DDL"));
         }
-        // `READ ONLY` and `READ WRITE` are not part of a statement's kind.
-        if matches!(kind, Kind::Begin(..) | Kind::SetIsolation(_) | Kind::Nothing("SET") | Kind::Set { .. })
-            && let Some((scope, name, value)) = statement::access_mode(text)
-        {
-            self.lock_settings().set(scope, name, value)?;
-        }
 
         let tag: &str = match kind {
-            Kind::Begin(tag, level) => {
+            Kind::Begin(tag, modes) => {
                 if self.is_in_block() {
                     self.warn(sqlstate::ACTIVE_SQL_TRANSACTION, "there is already a transaction in progress");
                 }
-                self.lock_settings().begin_block(*level)?;
-                self.block = TransactionState::Open;
+                self.begin_block(*modes)?;
                 tag
             }
-            Kind::SetIsolation(level) => {
-                self.lock_settings().set_isolation(*level)?;
+            Kind::SetTransaction(scope, modes) => {
+                self.lock_settings().set_modes(*scope, *modes)?;
                 "SET"
             }
-            Kind::Commit | Kind::Rollback => {
+            Kind::Commit { chains } | Kind::Rollback { chains } => {
+                if *chains {
+                    self.require_block("AND CHAIN")?;
+                }
                 // As in PostgreSQL, `COMMIT` of a failed block rolls it back.
-                let is_rollback = *kind == Kind::Rollback || self.block == TransactionState::Failed;
+                let is_rollback = matches!(kind, Kind::Rollback { .. }) || self.block == TransactionState::Failed;
+                let modes = chains.then(|| self.lock_settings().modes());
                 self.end_block(shared, objects, is_rollback).await?;
+                modes.map_or(Ok(()), |modes| self.begin_block(modes))?;
                 if is_rollback { "ROLLBACK" } else { "COMMIT" }
             }
             Kind::Savepoint(name) => {
@@ -198,6 +195,13 @@ impl Session {
         }
         self.has_applied_ddl |= self.is_in_block() && kind.is_ddl();
         Ok(tag)
+    }
+
+    fn begin_block(&mut self, modes: Modes) -> Result<(), SqlError> {
+        self.lock_settings().set_modes(Scope::Local, modes)?;
+        self.lock_settings().begin_block()?;
+        self.block = TransactionState::Open;
+        Ok(())
     }
 
     /// Runs `COMMIT` or `ROLLBACK`. The block ends even if the commit fails.
