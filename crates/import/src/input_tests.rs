@@ -236,7 +236,7 @@ fn times_are_read_in_their_usual_spellings() {
         assert_eq!(TimeFormat::Auto.milliseconds(text), Some(T), "{text}");
     }
     for text in ["01/03/2025", "01/03/25", "01-03-25 10:00", "2025-03-01 10:00 CST", "2025-03-01 25:00", "1.2.3"] {
-        assert_eq!(TimeFormat::Auto.milliseconds(text), None, "{text}");
+        assert_eq!(TimeFormat::Auto.milliseconds_in(None, text, None).ok(), None, "{text}");
     }
     for (format, text) in [
         ("%d/%m/%Y %H:%M:%S.%f", "01/03/2025 10:00:00.000"),

@@ -218,7 +218,7 @@ fn text_stays_as_it_is_and_a_doubt_names_its_option() {
     );
     assert_fails(typed("id,a\nx,1.5\n", &["a=int"]), "not of the type int");
     assert_fails(typed("id,a\nx,1\n", &["b=int"]), "--type names");
-    let of_strings = |options: &mut StateOptions| drop(options.family_kinds.insert("p".into(), ValueKind::String));
+    let of_strings = |options: &mut StateOptions| options.family_kinds = [("p".into(), ValueKind::String)].into();
     assert_eq!(cells_with("id,nick,q:n\na,1337,1\n", of_strings), r#"a nick="1337" q:n=1"#);
     assert_eq!(cells_with("id,nick\na,NULL\n", |options| options.null = Some("NULL".into())), "a");
 }

@@ -237,6 +237,8 @@ def definition_rows():
         Row("Pipe.Drop", ANALYZE, "DROP SCHEDULE IF EXISTS missing"),
         Row("Pipe.SetPaused", ANALYZE, "ALTER SINK IF EXISTS missing PAUSE"),
         Row("Pipe.SetPaused", DEFINE, "ALTER SOURCE IF EXISTS missing PAUSE"),
+        Row("Pipe.Alter", ANALYZE, "ALTER SINK IF EXISTS missing SET (attempts = 1)"),
+        Row("Pipe.Alter", DEFINE, "ALTER SOURCE IF EXISTS missing SET (player = 'a')"),
         Row("Pipe.Drop", ANALYZE, "DROP ALERT IF EXISTS missing"),
         Row("Pipe.Drop", DEFINE, "DROP SOURCE IF EXISTS missing"),
     ]
