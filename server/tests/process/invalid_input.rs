@@ -657,7 +657,6 @@ fn corruption_detected_only_by_a_checksum_stores_no_wrong_events() {
         ("first-frame.zst", &two_frames, flip_unnoticed(&two_frames, first_frame.len() / 2), 0, nothing),
         ("second-frame.zst", &two_frames, flip_unnoticed(&two_frames, offset), 30_000, "is corrupt after line 30500"),
     ];
-    let files = cases.len();
     for (name, intact, corrupt, stored, words) in cases {
         let file = dir.path().join(name);
         fs::write(&file, corrupt).expect("writes");
@@ -670,11 +669,12 @@ fn corruption_detected_only_by_a_checksum_stores_no_wrong_events() {
         assert_eq!(code, Some(0), "{name}: {stderr}");
         assert_eq!(report["events_stored"], 40_000 - stored, "{name}");
         assert_eq!(report["duplicates"], stored, "{name}");
+        let rows = support::psql(server.pg().port(), "g", "select count(*), count(distinct n) from events");
+        assert_eq!(rows, Ok(vec![vec![Some("40000".to_owned()); 2]]), "{name}");
+
+        // The next file has the same events, so this game would skip them.
+        assert!(galoo(&server, &["game", "drop", "g"]).status.success());
     }
-    let sql = "select count(*), count(distinct n) from events";
-    let rows = support::psql(server.pg().port(), "g", sql).expect("answers");
-    let counts: Vec<_> = rows[0].iter().map(|cell| cell.as_deref().expect("a number").to_owned()).collect();
-    assert_eq!(counts, [(files * 40_000).to_string(), "40000".to_owned()]);
     assert!(server.stop().success());
 }
 
