@@ -59,6 +59,9 @@ pub enum NodeError {
     /// An I/O operation failed, stored data is unreadable or an invariant is broken. The operator must investigate.
     #[error("{0}")]
     Internal(String),
+    /// A task panicked. Its message is left out, because it may quote user data.
+    #[error("a task failed internally; the node's log has the cause")]
+    Panicked,
     /// The game already exists.
     #[error("game {0:?} already exists")]
     GameExists(String),
@@ -209,8 +212,10 @@ pub enum ErrorKind {
     Aborted,
     /// The write may or may not have been committed. Retry only if it is idempotent.
     OutcomeUnknown,
-    /// Stored data is corrupt or unreadable, or the node failed internally. Alert an operator.
+    /// Stored data is corrupt or unreadable. Alert an operator.
     DataLoss,
+    /// The request met a bug, and may have had an effect.
+    Internal,
 }
 
 impl NodeError {
@@ -257,6 +262,7 @@ impl NodeError {
             Self::Storage(Storage::SnapshotTooOld { .. }) | Self::EventsReplaced(_) => ErrorKind::Aborted,
             // Not gRPC's `INTERNAL`, which clients treat as a broken connection and retry.
             Self::Storage(_) | Self::Internal(_) => ErrorKind::DataLoss,
+            Self::Panicked => ErrorKind::Internal,
         }
     }
 
@@ -297,6 +303,7 @@ impl From<NodeError> for Status {
             ErrorKind::Aborted => Self::aborted(message),
             ErrorKind::OutcomeUnknown => Self::unknown(message),
             ErrorKind::DataLoss => Self::data_loss(message),
+            ErrorKind::Internal => Self::internal(message),
         }
     }
 }

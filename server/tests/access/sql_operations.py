@@ -84,7 +84,7 @@ def session_rows():
         ("RollbackTo", "ROLLBACK TO s", "BEGIN; SAVEPOINT s"),
         ("Release", "RELEASE s", "BEGIN; SAVEPOINT s"),
         ("Set", "SET application_name = 'a'", ""),
-        ("Nothing", "SET ROLE operator", ""),
+        ("Nothing", "SET ROLE NONE", ""),
         ("Reset", "RESET ALL", ""),
         ("Show", "SHOW TimeZone", ""),
         ("ShowAll", "SHOW ALL", ""),
@@ -94,6 +94,7 @@ def session_rows():
     ]:
         yield Row(f"Kind.{kind}", DESCRIBE, statement, before=before)
     yield from [
+        Row("Kind.SetRole", DESCRIBE, "SET ROLE somebody", "0A000"),
         Row("Kind.Commit", APPEND, "COMMIT", before=f"BEGIN; {INSERT} VALUES ('a', 'b')"),
         Row("Kind.Prepare", READ, f"PREPARE p AS {COUNT} WHERE seq = $1"),
         Row("Kind.Execute", READ, f"EXECUTE p (({COUNT}))", before="PREPARE p AS SELECT $1"),
@@ -188,7 +189,6 @@ def definition_rows():
         Row("Kind.Define", ANALYZE, "ALTER ROLLUP IF EXISTS missing ADD count(*) AS n"),
         Row("Kind.Define", ANALYZE, "DROP ROLLUP IF EXISTS missing"),
         Row("Kind.Define", ANALYZE, "DROP GAME METRICS", "42P01"),
-        Row("Kind.Define", DEFINE, "CREATE SEQUENCE s", "0A000"),
         Row("Kind.Define", DEFINE, "CREATE ENTITY KIND players", "22023"),
         Row("Kind.Define", DEFINE, "DROP ENTITY KIND IF EXISTS missing"),
         Row("Kind.Ingest", DEFINE, "CREATE EVENT TYPE t (a int MIN 2 MAX 1)", "22023"),

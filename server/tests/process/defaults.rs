@@ -235,3 +235,18 @@ fn a_key_that_was_stored_before_the_upgrade_still_matches() {
 fn the_upgrade_names_keyless_clients_and_needs_a_confirmation() {
     run("upgrade", "keyless_clients");
 }
+
+#[test]
+fn a_rollback_undoes_a_deletion_or_the_deletion_is_refused() {
+    run("sessions", "rollbacks");
+}
+
+#[test]
+fn a_lock_level_role_or_style_that_cannot_be_honoured_is_refused() {
+    run("sessions", "guarantees");
+}
+
+#[test]
+fn only_the_ascii_letters_of_a_name_are_folded() {
+    run("sessions", "folded_names");
+}

@@ -215,10 +215,6 @@ mod tests {
         async fn context(&self, _: &str, _: galoo_sql::SessionRequest) -> Result<SessionContext, SqlError> {
             Ok(self.game())
         }
-
-        async fn define(&self, _: &str, _: &str) -> Result<Option<galoo_sql::Defined>, SqlError> {
-            Ok(None)
-        }
     }
 
     fn apply(shard: &mut Shard, body: Body) {

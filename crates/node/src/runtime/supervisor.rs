@@ -69,7 +69,7 @@ fn report_panic(task: &'static str, panic: &(dyn Any + Send)) {
     metrics::counter!("galoo_task_panics_total").increment(1);
 }
 
-/// Starts `work` on a thread that may block. If it panics, the result is [`NodeError::Internal`].
+/// Starts `work` on a thread that may block. If it panics, the result is [`NodeError::Panicked`].
 pub fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, NodeError>> + Send + Unpin {
@@ -83,11 +83,11 @@ pub fn blocking<T: Send + 'static>(
 }
 
 impl From<JoinError> for NodeError {
-    /// Logs and counts a panic. Its message is left out of the error, which clients see.
+    /// Logs and counts a panic.
     fn from(error: JoinError) -> Self {
         let Ok(panic) = error.try_into_panic() else { return Self::Stopping };
         report_panic("short task", panic.as_ref());
-        Self::Internal("a task failed internally; the node's log has the cause".to_owned())
+        Self::Panicked
     }
 }
 
@@ -105,7 +105,7 @@ mod tests {
     #[tokio::test]
     async fn a_panic_is_an_internal_failure_and_only_a_cancellation_is_retryable() {
         let failed = blocking(|| assert_eq!("ann", "bob")).await.unwrap_err();
-        assert_eq!(failed.kind(), ErrorKind::DataLoss);
+        assert_eq!(failed.kind(), ErrorKind::Internal);
         assert!(!failed.to_string().contains("ann"), "{failed}");
 
         let cancelled = tokio::spawn(std::future::pending::<()>());

@@ -62,6 +62,7 @@ impl From<NodeError> for Failure {
             ErrorKind::Unavailable | ErrorKind::Aborted | ErrorKind::OutOfRange => ResponseError::NotLeaderOrFollower,
             ErrorKind::OutcomeUnknown => ResponseError::RequestTimedOut,
             ErrorKind::DataLoss => ResponseError::KafkaStorageError,
+            ErrorKind::Internal => ResponseError::UnknownServerError,
         };
         Self::new(code, error.to_string())
     }

@@ -390,7 +390,7 @@ impl Connection {
         if let Some(call) = &mut self.call {
             call.is_executed = true;
         }
-        self.session.admit(&self.shared.sql, kind, text).await
+        self.session.admit(&self.shared.sql, kind).await
     }
 
     /// Executes a statement that is not a query.

@@ -55,10 +55,10 @@ use self::{
 };
 pub use self::{
     analytics::{assumed_types, metrics, omissions, type_warnings},
-    dialect::{semantics, visit},
+    dialect::{semantics, syntax::spelled, visit},
     limits::{interrupt, read_ahead},
     optimizer::pass_through,
-    tables::{entity_kinds, large_table, rollup, schemas, views},
+    tables::{ddl::Ddl, entity_kinds, large_table, rollup, schemas, views},
 };
 use crate::{
     assumed_types::AssumedTypes,

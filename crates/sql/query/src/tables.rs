@@ -1,5 +1,6 @@
 //! A game's data as tables, and the scans that read it.
 
+pub(crate) mod ddl;
 pub mod entity_kinds;
 pub(crate) mod events;
 pub(crate) mod game;

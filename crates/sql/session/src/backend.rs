@@ -29,6 +29,7 @@ use datafusion::{
 use futures::{FutureExt, future::BoxFuture};
 use galoo_node::{Content, Node, Staleness};
 use galoo_pgtypes::sqlstate;
+use galoo_query::Ddl;
 use object_store::{ObjectStore, path::Path};
 
 pub use self::admission::Admitted;
@@ -149,10 +150,9 @@ pub trait SqlBackend: Send + Sync + 'static {
     async fn context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError>;
 
     /// Executes a DDL statement, such as `CREATE ROLLUP` or `DROP VIEW`.
-    ///
-    /// Called for statements that begin with `CREATE`, `ALTER` or `DROP`, without the trailing `;`. Returns `None` if
-    /// the backend does not recognize the statement, which is then rejected.
-    async fn define(&self, game: &str, sql: &str) -> Result<Option<Defined>, SqlError>;
+    async fn define(&self, _game: &str, _ddl: &Ddl) -> Result<Defined, SqlError> {
+        Err(crate::write::read_only_transaction("DDL"))
+    }
 
     /// Returns the storage for SQL writes, or `None` if the backend is read-only.
     fn writer(&self) -> Option<&dyn WriteBackend> {

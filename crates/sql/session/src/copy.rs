@@ -7,12 +7,14 @@ use std::ops::Range;
 
 use datafusion::sql::sqlparser::{
     ast::{CopyLegacyCsvOption, CopyLegacyOption, CopyOption, CopySource, CopyTarget, Statement},
-    dialect::PostgreSqlDialect,
-    tokenizer::{Token, TokenWithSpan, Tokenizer},
+    tokenizer::{Token, TokenWithSpan},
 };
 use galoo_pgtypes::sqlstate;
 
-use crate::{SqlError, statement::Offsets};
+use crate::{
+    SqlError,
+    statement::{Offsets, tokenize},
+};
 
 /// The output options of `COPY ... TO STDOUT`.
 #[derive(Debug, Clone, PartialEq)]
@@ -131,7 +133,7 @@ impl Copy {
 
 /// Returns the byte range of the query in `COPY (query) ...`, or `None` if the statement copies a table.
 fn query_in(sql: &str) -> Result<Option<Range<usize>>, SqlError> {
-    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location()?;
+    let tokens = tokenize(sql)?;
     let mut offsets = Offsets::new(sql);
     let mut start = None;
     let mut depth = 0;

@@ -154,7 +154,7 @@ fn check_parameter_count(piece: &RawStatement, given: usize) -> Result<(), SqlEr
 /// Runs a statement up to its commit.
 async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values: &[Value]) -> Result<String, SqlError> {
     let Writer { shared, identity, settings } = session;
-    Access::admit(shared, identity, kind, &piece.text).await?;
+    Access::admit(shared, identity, kind).await?;
     match kind {
         Kind::Query => return Box::pin(query(session, piece, values)).await,
         Kind::Write(write) if !write.is_copy() => {

@@ -72,6 +72,11 @@ impl fmt::Debug for PipeChange {
 }
 
 impl PipeChange {
+    /// Whether the statement deletes the records of a topic, or the position and dead letters of a source or sink.
+    pub(crate) fn is_destructive(&self) -> bool {
+        matches!(self.action, Action::DropTopic | Action::Drop(PipeKind::Source | PipeKind::Sink))
+    }
+
     /// Returns the command tag.
     pub fn tag(&self) -> String {
         let (verb, noun) = match &self.action {

@@ -67,10 +67,6 @@ mod tests {
         async fn context(&self, game: &str, _: SessionRequest) -> Result<SessionContext, SqlError> {
             Err(SqlError::new("3D000", format!("no game {game}")))
         }
-
-        async fn define(&self, _: &str, _: &str) -> Result<Option<crate::Defined>, SqlError> {
-            Ok(None)
-        }
     }
 
     /// Runs a query in an empty database, and returns each row with its cells joined by `|`.

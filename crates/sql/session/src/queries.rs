@@ -188,7 +188,7 @@ impl Queries {
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let mut running = RunningQuery { _slot: slot, cancels, deadline, rows_left: self.0.limits.rows_max };
         let identity = running.guard(self.identity(caller)).await?;
-        running.guard(Access::admit(&self.0, &identity, &kind, &piece.text)).await?;
+        running.guard(Access::admit(&self.0, &identity, &kind)).await?;
 
         match kind {
             Kind::Query => {}

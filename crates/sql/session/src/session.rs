@@ -16,9 +16,9 @@
 //! * `search_path` does not resolve names. It warns, and refuses a change that PostgreSQL would make to another table.
 //! * `client_encoding` must be UTF8, and `standard_conforming_strings` must be on.
 //!
-//! A setting that would change results but has one supported value, such as `DateStyle`, keeps that value and warns,
-//! because drivers set these when they connect. `SET LOCAL` lasts until the transaction ends, and a rollback undoes
-//! `SET`.
+//! A setting that would change results but has one supported value, such as `DateStyle`, refuses any other.
+//! `IntervalStyle` only warns, because drivers set it when they connect. `SET LOCAL` lasts until the transaction ends,
+//! and a rollback undoes `SET`.
 
 mod state;
 mod utility;
@@ -43,7 +43,7 @@ use crate::{
     catalog::PUBLIC,
     statement::Modes,
     transaction::{Isolation, Transaction, TransactionSnapshot},
-    write::SessionWrites,
+    write::{SessionWrites, read_only_transaction},
 };
 
 /// Maximum number of settings per connection. Further ones are rejected with 54000.
@@ -61,6 +61,9 @@ pub(crate) const MAX_STALENESS: &str = "galoo.max_staleness";
 const TIME_ZONE: &str = "timezone";
 
 const SEARCH_PATH: &str = "search_path";
+
+/// The settings with which PostgreSQL changes a session's rights.
+const ROLE_SETTINGS: [&str; 2] = ["role", "session_authorization"];
 
 const IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
 
@@ -125,7 +128,7 @@ struct BuiltinSetting {
 enum Kind {
     /// The setting can be changed.
     Free,
-    /// A change is ignored with a warning.
+    /// Only the default value is supported.
     Pinned,
     /// A change is an error.
     Fixed,
@@ -238,6 +241,11 @@ fn builtin(name: &str) -> Option<&'static BuiltinSetting> {
 
 fn unknown(name: &str) -> SqlError {
     SqlError::new(sqlstate::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
+}
+
+fn other_role() -> SqlError {
+    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "a session cannot change its role")
+        .with_hint("connect as the other user")
 }
 
 impl Settings {
@@ -474,6 +482,20 @@ impl Settings {
         self.get(READ_ONLY).and_then(|text| boolean(&text)).unwrap_or(false)
     }
 
+    /// Fails if the current transaction must not run the write `verb`.
+    pub(crate) fn check_writable(&self, verb: &str) -> Result<(), SqlError> {
+        if self.is_read_only() {
+            return Err(read_only_transaction(verb));
+        }
+        // A commit does not check what the transaction has read, so two could each act on what the other changes.
+        if self.isolation() == Isolation::Serializable {
+            let message = format!("{verb} is not supported in a SERIALIZABLE transaction");
+            return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
+                .with_hint("use REPEATABLE READ, which is snapshot isolation"));
+        }
+        Ok(())
+    }
+
     /// Returns the connection's temporary tables and uncommitted writes.
     pub fn writes(&self) -> &SessionWrites {
         &self.writes
@@ -556,9 +578,16 @@ impl Settings {
             }
             Some(builtin) if builtin.kind == Kind::Pinned => {
                 if !means(value, builtin) {
+                    if builtin.name != "IntervalStyle" {
+                        return Err(invalid().with_hint(format!("galoo supports only \"{}\"", builtin.value)));
+                    }
                     self.ignored.insert(builtin.name);
                 }
                 return Ok(builtin.value.to_owned());
+            }
+            // A pool or `set_config` must not appear to have given up the session's rights.
+            None if ROLE_SETTINGS.iter().any(|role| role.eq_ignore_ascii_case(name)) && value != "none" => {
+                return Err(other_role());
             }
             _ => {}
         }
@@ -648,7 +677,13 @@ mod tests {
         assert_eq!(settings.set(Scope::Session, "server_version", "9").unwrap_err().code, "55P02");
         assert_eq!(settings.set(Scope::Session, "statement_timeout", "soon").unwrap_err().code, "22023");
         assert_eq!(settings.set(Scope::Session, "galoo.rewrite", "perhaps").unwrap_err().code, "22023");
-        for (name, value) in [(IDLE_TIMEOUT, "soon"), ("timezone", "Mars"), ("standard_conforming_strings", "0")] {
+        for (name, value) in [
+            (IDLE_TIMEOUT, "soon"),
+            ("timezone", "Mars"),
+            ("standard_conforming_strings", "0"),
+            ("DateStyle", "ISO, DMY"),
+            ("bytea_output", "escape"),
+        ] {
             assert_eq!(settings.set(Scope::Session, name, value).unwrap_err().code, "22023", "{name}");
         }
         settings.set(Scope::Session, "timezone", "europe/rome").unwrap();
@@ -662,7 +697,6 @@ mod tests {
         let mut settings = Settings::default();
         for (name, value, real, warnings) in [
             ("datestyle", "iso", "ISO, MDY", 0),
-            ("DateStyle", "ISO, DMY", "ISO, MDY", 1),
             ("intervalstyle", "iso_8601", "postgres", 1),
             ("array_nulls", "true", "on", 0),
             ("search_path", "\"$user\", pg_catalog, public, dev", "\"$user\", pg_catalog, public, dev", 0),

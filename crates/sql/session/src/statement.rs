@@ -7,6 +7,7 @@
 //! connection.
 
 mod cursors;
+mod define;
 mod grants;
 mod prepared;
 mod transactions;
@@ -27,6 +28,7 @@ use galoo_query::limits::TOO_COMPLEX;
 
 pub use self::{
     cursors::{Declare, Direction, Fetch},
+    define::Define,
     prepared::{Execute, Prepare},
     transactions::Modes,
     users::{Password, UserChange},
@@ -102,6 +104,8 @@ pub enum Kind {
         /// The new value, or `None` for `DEFAULT`.
         value: Option<String>,
     },
+    /// `SET ROLE` or `SET SESSION AUTHORIZATION` with the name of a user.
+    SetRole(String),
     /// A statement that is accepted but has no effect, with its command tag.
     Nothing(&'static str),
     /// `RESET`, with the name of the setting, or `None` for `RESET ALL`.
@@ -126,8 +130,8 @@ pub enum Kind {
     Move(Fetch),
     /// `CLOSE`, with the name of the cursor, or `None` for `CLOSE ALL`.
     Close(Option<String>),
-    /// `CREATE`, `ALTER` or `DROP`, with the error to return if the backend does not recognize the statement.
-    Define(SqlError),
+    /// A statement about a view, a rollup, the game metrics or a kind of entity.
+    Define(Arc<Define>),
     /// A statement about users or grants. Its text may contain a password and must not be shown.
     User(Result<UserChange, SqlError>),
     /// A statement about a topic, a source, a sink or an alert. Its text may contain a secret and must not be shown.
@@ -155,6 +159,15 @@ impl Kind {
         matches!(self, Self::Define(_) | Self::User(_) | Self::Pipe(_) | Self::Ingest(_))
     }
 
+    /// Returns the command tag, if the statement deletes data at once and so cannot be part of a transaction.
+    pub(crate) fn destructive_tag(&self) -> Option<String> {
+        match self {
+            Self::Define(define) => define.destructive_tag().map(str::to_owned),
+            Self::Pipe(Ok(change)) => change.is_destructive().then(|| change.tag()),
+            _ => None,
+        }
+    }
+
     /// Returns the statement text to show in activity views, with passwords and secrets removed.
     pub fn shown<'a>(&self, text: &'a str) -> Cow<'a, str> {
         match self {
@@ -163,7 +176,7 @@ impl Kind {
             Self::Pipe(Ok(change)) => change.to_string().into(),
             Self::Pipe(Err(_)) => "a statement about topics, sources, sinks or alerts".into(),
             // A misspelled statement has a real secret too.
-            Self::Define(_) | Self::Refused(_) if has_webhook_secret(text) => "a statement with a webhook".into(),
+            Self::Refused(_) if has_webhook_secret(text) => "a statement with a webhook".into(),
             _ => without_secrets(text),
         }
     }
@@ -303,7 +316,7 @@ fn long_form(tokens: &[Token]) -> Result<Option<String>, SqlError> {
     }
     let quoted = |token: &Token| {
         let text = match token {
-            Token::Word(word) if word.quote_style.is_none() => word.value.to_lowercase(),
+            Token::Word(word) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
             token => text_of(token),
         };
         format!("'{}'", text.replace('\'', "''"))
@@ -409,10 +422,7 @@ fn kind_of(piece: &RawStatement) -> Kind {
         "fetch" => cursors::fetch(&words).map_or_else(Kind::Refused, Kind::Fetch),
         "move" => cursors::fetch(&words).map_or_else(Kind::Refused, Kind::Move),
         "close" => name_or_all(&words, 1, Kind::Close),
-        "create" | "alter" | "drop" => {
-            let command = format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase();
-            Kind::Define(unsupported(&command))
-        }
+        "create" | "alter" | "drop" => define::parse(piece).unwrap_or_else(Kind::Refused),
         "grant" | "revoke" => Kind::User(grants::parse(&words)),
         word @ ("comment" | "vacuum" | "analyze" | "reindex" | "cluster" | "refresh" | "lock" | "listen" | "notify"
         | "call" | "do" | "load" | "checkpoint" | "import" | "security" | "reassign" | "merge") => {
@@ -466,15 +476,18 @@ fn syntax(message: &str) -> Kind {
 
 fn set(words: &Keywords<'_>) -> Kind {
     let (scope, at) = match words.at(1).as_str() {
-        "session" if words.is(2, "authorization") => return ending_at(words, 4, Kind::Nothing("SET")),
+        "session" if words.is(2, "authorization") => return set_role(words, 3),
         "constraints" => return ending_at(words, 4, Kind::Nothing("SET")),
         "session" => (Scope::Session, 2),
         "local" => (Scope::Local, 2),
         _ => (Scope::Session, 1),
     };
-    if words.is(at, "role") {
+    if words.is(at, "session") && words.is(at + 1, "authorization") {
+        return set_role(words, at + 2);
+    }
+    if words.is(at, "role") || words.is(at, "session_authorization") {
         let is_assigned = words.0.get(at + 1) == Some(&Token::Eq) || words.is(at + 1, "to");
-        return ending_at(words, at + 2 + usize::from(is_assigned), Kind::Nothing("SET"));
+        return set_role(words, at + 1 + usize::from(is_assigned));
     }
     let (name, rest) = if words.is(at, "time") && words.is(at + 1, "zone") {
         ("TimeZone".to_owned(), at + 2)
@@ -507,6 +520,15 @@ fn set(words: &Keywords<'_>) -> Kind {
         values => Some(values.join(", ")),
     };
     Kind::Set { scope, name, value }
+}
+
+/// Classifies a statement that ends with the name of a role at the index `at`.
+fn set_role(words: &Keywords<'_>, at: usize) -> Kind {
+    let Some(name) = words.identifier(at).or_else(|| words.0.get(at).map(text_of)) else {
+        return syntax("SET needs a value");
+    };
+    let is_reset = name == "none" || words.is(at, "default");
+    ending_at(words, at + 1, if is_reset { Kind::Nothing("SET") } else { Kind::SetRole(name) })
 }
 
 fn show(words: &Keywords<'_>) -> Kind {
@@ -715,8 +737,9 @@ mod tests {
     fn writes_and_ddl_have_their_own_kinds() {
         assert!(matches!(kind("insert into events values (1)"), Kind::Write(_)));
         assert!(matches!(kind("CREATE TABLE t (a int)"), Kind::Write(_)));
-        assert!(matches!(kind("ALTER TABLE t ADD b int"), Kind::Define(error) if error.code == "0A000"));
-        assert!(matches!(kind("create rollup r"), Kind::Define(_)));
+        assert!(matches!(kind("ALTER TABLE t ADD b int"), Kind::Refused(error) if error.code == "0A000"));
+        assert!(matches!(kind("drop rollup r"), Kind::Define(_)));
+        assert!(matches!(kind("create rollup r"), Kind::Refused(error) if error.code == "42601"));
         assert!(matches!(kind("declare c cursor for select 1"), Kind::Declare(_)));
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Under `READ COMMITTED`, the default, each statement reads its own snapshot. Under `REPEATABLE READ` and
 //! `SERIALIZABLE`, the first query opens a snapshot that all later ones read. Both levels are snapshot isolation: a
-//! commit fails if another transaction has changed a lookup table that this one changed.
+//! commit fails if another transaction has changed a lookup table that this one changed. That is serializable only for a
+//! transaction that writes nothing, so `SERIALIZABLE` refuses writes.
 
 use std::{
     fmt,

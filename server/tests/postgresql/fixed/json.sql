@@ -32,3 +32,7 @@ SELECT n, properties -> 'level' ->> 0 AS itself, properties -> 'level' ->> 1 AS 
 -- case: building-objects
 SELECT json_build_object('kind', event_type, 'best', max(score), 'all_won', bool_and(won)) FROM events
 GROUP BY event_type ORDER BY event_type;
+
+-- case: a subscript is an index or a key
+SELECT ('7'::jsonb)[0] AS scalar, ('"a"'::jsonb)[-1] AS string, ('{"0": 1}'::jsonb)[0] AS key, ('[4, 5]'::jsonb)[-1] AS last;
+SELECT i, ('[4, 5]'::jsonb)[i] AS item, ('[4, 5]'::jsonb)[i::text] AS by_text FROM generate_series(-3, 2) AS i ORDER BY i;

@@ -124,3 +124,13 @@ SELECT ARRAY[[1, 2, 3], [4, 5, 6]]::text[] AS grid;
 SELECT (n, item, won) AS fields FROM events ORDER BY n;
 SELECT ROW(1, NULL, '', 'a "b"', true);
 SELECT (event_type, won) AS fields FROM events WHERE won IS NOT NULL GROUP BY 1 ORDER BY 1;
+
+-- case: patterns on bytes, and nested arrays as text
+-- expect: result or refusal
+SELECT 'abc'::bytea LIKE '_b_' AS matches;
+-- expect: result or refusal
+SELECT 'abc'::bytea NOT LIKE '%6%' AS differs;
+-- expect: result or refusal
+SELECT array_agg(ARRAY[i, 2] ORDER BY i)::text AS pairs FROM generate_series(1, 2) AS i;
+-- expect: result or refusal
+SELECT array_agg(ROW(i, 'a b') ORDER BY i)::text AS pairs FROM generate_series(1, 2) AS i;

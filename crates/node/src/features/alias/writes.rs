@@ -99,7 +99,11 @@ fn refuse_entity(kinds: &[EntityKind], pair: &AliasPair) -> Option<AliasResult> 
 fn is_caused_by_content(failure: &NodeError) -> bool {
     matches!(
         failure.kind(),
-        ErrorKind::InvalidArgument | ErrorKind::FailedPrecondition | ErrorKind::OutOfRange | ErrorKind::DataLoss
+        ErrorKind::InvalidArgument
+            | ErrorKind::FailedPrecondition
+            | ErrorKind::OutOfRange
+            | ErrorKind::DataLoss
+            | ErrorKind::Internal
     )
 }
 

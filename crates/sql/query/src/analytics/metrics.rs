@@ -28,10 +28,8 @@ use datafusion::{
 };
 use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
 
-use self::{
-    options::{Changes, Options},
-    settings::Settings,
-};
+pub use self::options::Changes;
+use self::{options::Options, settings::Settings};
 use crate::{
     EventsTable,
     dialect::syntax,
@@ -100,15 +98,20 @@ pub(crate) fn without_entities(view: &ViewDefinition, prefixes: &[String]) -> St
     view.query.replace(IS_PLAYER, &widened)
 }
 
-/// A statement whose options are not validated yet.
-enum Parsed {
+/// A parsed statement whose options are not validated yet.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Request {
+    /// `CREATE GAME METRICS`
     Create(Changes),
+    /// `ALTER GAME METRICS`
     Alter(Changes),
+    /// `DROP GAME METRICS`
     Drop,
 }
 
-impl Parsed {
-    fn of(sql: &str) -> Result<Option<Self>, DefineError> {
+impl Request {
+    /// Parses a statement. Returns `None` if it is not about game metrics.
+    pub(crate) fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
         let mut parser = syntax::parser(sql)?;
         let Some(verb) = parser.parse_one_of_keywords(&[Keyword::CREATE, Keyword::ALTER, Keyword::DROP]) else {
             return Ok(None);
@@ -127,36 +130,28 @@ impl Parsed {
         syntax::end(&mut parser)?;
         Ok(Some(parsed))
     }
-}
 
-/// Returns the expressions among the options of `sql`, if it creates or alters the game metrics.
-pub(crate) fn expressions(sql: &str) -> Vec<Expr> {
-    match Parsed::of(sql) {
-        Ok(Some(Parsed::Create(changes) | Parsed::Alter(changes))) => changes.expressions(),
-        _ => Vec::new(),
+    /// Returns the expressions among the options.
+    pub(crate) fn expressions(&self) -> Vec<Expr> {
+        match self {
+            Self::Create(changes) | Self::Alter(changes) => changes.expressions(),
+            Self::Drop => Vec::new(),
+        }
     }
 }
 
 impl Statement {
-    /// Returns whether `sql` is about game metrics.
-    ///
-    /// # Errors
-    /// It is, and has a syntax error or an unknown option.
-    pub fn matches(sql: &str) -> Result<bool, DefineError> {
-        Ok(Parsed::of(sql)?.is_some())
-    }
-
-    /// Parses a statement, or returns `None` if it is not about game metrics. Nested paths, expressions and the table
-    /// of exchange rates are resolved against the game of `context`. Its `rollups` and `views` have the current options.
+    /// Resolves the nested paths, expressions and table of exchange rates of a request against the game of `context`.
+    /// Its `rollups` and `views` have the current options.
     pub async fn resolve(
         context: &SessionContext,
         rollups: &[Rollup],
         views: &[ViewDefinition],
-        sql: &str,
-    ) -> Result<Option<Self>, DefineError> {
-        let (changes, is_new) = match Parsed::of(sql)? {
-            Some(Parsed::Create(changes)) => (changes, true),
-            Some(Parsed::Alter(mut changes)) => {
+        request: Request,
+    ) -> Result<Self, DefineError> {
+        let (changes, is_new) = match request {
+            Request::Create(changes) => (changes, true),
+            Request::Alter(mut changes) => {
                 let unknown = if basic::exist(rollups) {
                     format!("the basic metrics of an earlier release cannot be altered; {REPLACE_BASIC}")
                 } else {
@@ -165,16 +160,15 @@ impl Statement {
                 changes.add_current(&Settings::of(views).ok_or(DefineError::Metrics(unknown))?);
                 (changes, false)
             }
-            Some(Parsed::Drop) => return Ok(Some(Self::Drop)),
-            None => return Ok(None),
+            Request::Drop => return Ok(Self::Drop),
         };
         let provider = context.table_provider("events").await?;
         let mut options = Options::of(&changes, provider.downcast_ref::<EventsTable>())?;
         if basic::exist(rollups) {
-            return Ok(Some(Self::Repeat { differing: basic::differing_option(&changes, &options, rollups, views) }));
+            return Ok(Self::Repeat { differing: basic::differing_option(&changes, &options, rollups, views) });
         }
         if let Some(option) = Settings::of(views).and_then(|settings| changes.omitted(&settings)) {
-            return Ok(Some(Self::Omit(option)));
+            return Ok(Self::Omit(option));
         }
         options.check_combinations().map_err(DefineError::Syntax)?;
         if let Some(table) = options.given("rates").map(str::to_owned) {
@@ -182,6 +176,18 @@ impl Statement {
             options.resolve_rates(&rates.schema())?;
         }
         let objects = templates::objects(&options)?;
-        Ok(Some(if is_new { Self::Create(objects) } else { Self::Alter(objects) }))
+        Ok(if is_new { Self::Create(objects) } else { Self::Alter(objects) })
+    }
+
+    /// Parses and resolves a statement. Returns `None` if it is not about game metrics.
+    #[cfg(test)]
+    pub(crate) async fn of_text(
+        context: &SessionContext,
+        rollups: &[Rollup],
+        views: &[ViewDefinition],
+        sql: &str,
+    ) -> Result<Option<Self>, DefineError> {
+        let Some(request) = Request::parse(sql)? else { return Ok(None) };
+        Self::resolve(context, rollups, views, request).await.map(Some)
     }
 }

@@ -44,9 +44,10 @@ pub(crate) fn query(sql: &str) -> Result<Statement, DataFusionError> {
     Ok(Statement::Query(query))
 }
 
-/// Normalizes an identifier: lower case, unless it is quoted.
-pub(crate) fn spelled(name: &Ident) -> String {
-    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() }
+/// Returns the name that an identifier means. As in PostgreSQL and DataFusion, the ASCII letters of an unquoted one
+/// become lower case, and all others stay.
+pub fn spelled(name: &Ident) -> String {
+    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
 
 /// Parses an optional `WITH (name = value, ...)` clause. `take` parses the value of each option.

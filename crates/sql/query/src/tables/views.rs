@@ -16,8 +16,8 @@ use datafusion::{
 };
 use galoo_proto::{entity::STATE_CELLS_TABLE, meta::ViewDefinition};
 
-pub(crate) use self::references::table;
 pub use self::references::with_renamed_table;
+pub(crate) use self::references::{is_in_game, table};
 use crate::{
     assumed_types::{self, Purpose},
     dialect::syntax::{self, spelled, text_of},
@@ -88,19 +88,16 @@ fn column_names(query: &Query, fields: &[&str]) -> Vec<String> {
 }
 
 impl Statement {
-    /// Like [`Self::parse_in`], for a statement whose views are named without a database.
+    /// Parses a statement, and ignores the database in a view's name. Returns `None` if it is not about views.
     ///
     /// # Errors
     /// The statement has a syntax error or uses an unsupported feature.
     pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        Self::parse_in(sql, "")
+        Ok(Self::parse_with_names(sql)?.map(|(statement, _)| statement))
     }
 
-    /// Parses a statement for the database `game`. Returns `None` if it is not about views.
-    ///
-    /// # Errors
-    /// The statement has a syntax error, uses an unsupported feature or names a view of another database.
-    pub fn parse_in(sql: &str, game: &str) -> Result<Option<Self>, DefineError> {
+    /// Like [`Self::parse`], and also returns the views' names as they are written.
+    pub(super) fn parse_with_names(sql: &str) -> Result<Option<(Self, Vec<ObjectName>)>, DefineError> {
         let mut words = syntax::parser(sql)?;
         if words.parse_keyword(Keyword::CREATE) {
             let _replaces = words.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
@@ -118,8 +115,7 @@ impl Statement {
         let named = |name: &ObjectName| {
             // A period would be taken for the end of a schema's name.
             let has_period = name.0.iter().filter_map(|part| part.as_ident()).any(|part| part.value.contains('.'));
-            let stored = table(name).filter(|_| references::is_in_game(name, game) && !has_period);
-            stored.ok_or_else(|| DefineError::Name(name.to_string()))
+            table(name).filter(|_| !has_period).ok_or_else(|| DefineError::Name(name.to_string()))
         };
         match parsed {
             Parsed::CreateView(CreateView { materialized: true, .. }) => Err(DefineError::View(
@@ -128,17 +124,14 @@ impl Statement {
             Parsed::CreateView(CreateView { temporary: true, .. }) => {
                 Err(DefineError::View("temporary views are not supported; use WITH in the query".into()))
             }
-            Parsed::CreateView(view) => Ok(Some(Self::Create {
-                view: NewView {
-                    name: named(&view.name)?,
-                    columns: view.columns.iter().map(|column| spelled(&column.name)).collect(),
-                    query: view.query,
-                },
-                replace: view.or_replace,
-                if_not_exists: view.if_not_exists,
-            })),
-            Parsed::Drop { object_type: ObjectType::View, if_exists, names, cascade, .. } => {
-                Ok(Some(Self::Drop { names: names.iter().map(named).collect::<Result<_, _>>()?, if_exists, cascade }))
+            Parsed::CreateView(CreateView { name, columns, query, or_replace: replace, if_not_exists, .. }) => {
+                let columns = columns.iter().map(|column| spelled(&column.name)).collect();
+                let view = NewView { name: named(&name)?, columns, query };
+                Ok(Some((Self::Create { view, replace, if_not_exists }, vec![name])))
+            }
+            Parsed::Drop { object_type: ObjectType::View, if_exists, names: written, cascade, .. } => {
+                let names = written.iter().map(named).collect::<Result<_, _>>()?;
+                Ok(Some((Self::Drop { names, if_exists, cascade }, written)))
             }
             other => Err(DefineError::Syntax(format!("expected CREATE VIEW or DROP VIEW, found {other}"))),
         }
@@ -274,11 +267,9 @@ mod tests {
         ));
         let names = vec!["a".to_owned(), "b".to_owned()];
         assert_eq!(parse("DROP VIEW IF EXISTS a, B"), Some(Statement::Drop { names, if_exists: true, cascade: false }));
-        let qualified = Statement::parse_in("DROP VIEW g.s.\"A\" CASCADE", "g").expect("parses");
+        let qualified = parse("DROP VIEW g.s.\"A\" CASCADE");
         assert_eq!(qualified, Some(Statement::Drop { names: vec!["s.A".to_owned()], if_exists: false, cascade: true }));
-        for sql in ["DROP VIEW other.s.a", "DROP VIEW \"s.a\""] {
-            assert!(matches!(Statement::parse_in(sql, "g"), Err(DefineError::Name(_))), "{sql}");
-        }
+        assert!(matches!(Statement::parse("DROP VIEW \"s.a\""), Err(DefineError::Name(_))));
         for other in ["CREATE TABLE view (a int)", "DROP TABLE view", "CREATE ROLLUP view AS SELECT 1", "SELECT 1"] {
             assert_eq!(parse(other), None, "{other}");
         }

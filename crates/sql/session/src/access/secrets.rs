@@ -69,7 +69,7 @@ mod tests {
             let kind = classify(&piece);
             assert!(!kind.shown(sql).contains("hunter2"), "{sql}");
             let error = match kind {
-                Kind::Refused(error) | Kind::Define(error) | Kind::User(Err(error)) => Some(error),
+                Kind::Refused(error) | Kind::User(Err(error)) => Some(error),
                 _ => plan::parse(&piece).err(),
             };
             assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");

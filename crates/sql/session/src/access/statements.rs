@@ -2,24 +2,20 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use datafusion::sql::sqlparser::tokenizer::Token;
 use futures::{FutureExt, future::BoxFuture};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{PipeKind, pipe::Definition, sink::Destination};
-use galoo_query::entity_kinds;
+use galoo_query::Ddl;
 
 use super::{Access, Action, DENIED, Need, PendingAudit, Principal, without_quoted_secret};
 use crate::{
     Shared, SqlError,
-    backend::sql_error,
+    backend::{define_error, sql_error},
     copy::export,
     pipes::{self, PipeChange},
     session::{Identity, Settings},
-    statement::{self, Keywords, Kind, UserChange},
+    statement::{Kind, UserChange},
 };
-
-/// Maximum number of words before the body of a DDL statement that its audit entry records.
-const HEADER_WORDS_MAX: usize = 16;
 
 /// What a statement needs besides its connection.
 #[derive(Default)]
@@ -35,7 +31,7 @@ struct Requirements {
 
 impl Requirements {
     /// The match has no wildcard, so that a new kind of statement does not compile without a decision.
-    fn of(shared: &Shared, identity: &Identity, kind: &Kind, text: &str) -> Self {
+    fn of(shared: &Shared, identity: &Identity, kind: &Kind) -> Self {
         let on_game = |action| Need::Game(identity.database.clone(), action);
         match kind {
             // These affect only the session.
@@ -46,6 +42,7 @@ impl Requirements {
             | Kind::Savepoint(_)
             | Kind::Release(_)
             | Kind::Set { .. }
+            | Kind::SetRole(_)
             | Kind::Nothing(_)
             | Kind::Reset(_)
             | Kind::Show(_)
@@ -64,11 +61,9 @@ impl Requirements {
             | Kind::Commit { .. } => Self::default(),
             // The permissions of an open cursor are in use, so they are checked before every statement.
             Kind::Fetch(_) | Kind::Move(_) => Self::default(),
-            Kind::Define(_) => {
-                let audit = analysis_definition(text);
-                let action = if audit.is_some() { Action::Analyze } else { Action::Define };
-                let audit = audit.or_else(|| entity_kind_definition(text));
-                Self { needs: vec![on_game(action)], audit, is_of_cluster: false, resumed: None }
+            Kind::Define(define) => {
+                let action = if matches!(define.ddl, Ddl::EntityKind(_)) { Action::Define } else { Action::Analyze };
+                Self { needs: vec![on_game(action)], audit: Some(define.audit()), is_of_cluster: false, resumed: None }
             }
             Kind::User(Ok(change)) => Self::of_user(change, &identity.access.principal()),
             Kind::Pipe(Ok(change)) => Self::of_pipe(shared, change, on_game),
@@ -177,39 +172,11 @@ impl Requirements {
     }
 }
 
-/// Returns the audit action and detail of a statement about a view, a rollup or the game metrics. The detail ends
-/// before the statement's query, which may name players.
-fn analysis_definition(text: &str) -> Option<(String, String)> {
-    let piece = statement::single(text).ok()?;
-    let words = Keywords(&piece.tokens);
-    let object = (1..=3).map(|at| words.at(at)).find(|word| !["or", "replace", "game"].contains(&word.as_str()))?;
-    let object = match object.as_str() {
-        "view" | "rollup" => object.as_str(),
-        "metrics" => "game_metrics",
-        _ => return None,
-    };
-    let is_in_header = |(at, token): &(usize, &Token)| {
-        matches!(token, Token::Word(_) | Token::Comma | Token::Period)
-            && !["as", "with", "add", "set", "reset"].contains(&&*words.at(*at))
-    };
-    let header = piece.tokens.iter().enumerate().take(HEADER_WORDS_MAX).take_while(is_in_header);
-    let header: Vec<String> = header.map(|(_, token)| token.to_string()).collect();
-    Some((format!("{}_{object}", words.at(0)), header.join(" ")))
-}
-
-/// Returns the audit action and detail of a statement about a kind of entity.
-fn entity_kind_definition(text: &str) -> Option<(String, String)> {
-    Some(match entity_kinds::Statement::parse(text).ok()?? {
-        entity_kinds::Statement::Create { kind, .. } => ("declare_entity_kind".to_owned(), kind.name),
-        entity_kinds::Statement::Drop { name, .. } => ("drop_entity_kind".to_owned(), name),
-    })
-}
-
 impl Access {
     /// Authorizes the execution of a statement, and counts it against the rate limits.
     ///
     /// A rollback is always admitted. A commit is not counted, so that no limit discards an admitted transaction.
-    pub async fn admit(shared: &Shared, identity: &Identity, kind: &Kind, text: &str) -> Result<(), SqlError> {
+    pub async fn admit(shared: &Shared, identity: &Identity, kind: &Kind) -> Result<(), SqlError> {
         if matches!(kind, Kind::Rollback { .. }) {
             return Ok(());
         }
@@ -221,7 +188,7 @@ impl Access {
             let game = identity.is_game.then_some(identity.database.as_str());
             access.limit_rate(game, 1).map_err(|error| sql_error(&error))?;
         }
-        Requirements::of(shared, identity, kind, text).check(identity).await
+        Requirements::of(shared, identity, kind).check(identity).await
     }
 
     /// Authorizes further work of an admitted statement, such as the next rows of a portal.
@@ -248,12 +215,12 @@ async fn run_audited(
     kind: &Kind,
     text: &str,
 ) -> Result<String, SqlError> {
-    let requirements = Requirements::of(shared, identity, kind, text);
+    let requirements = Requirements::of(shared, identity, kind);
     requirements.check(identity).await?;
 
     let _changing = if matches!(kind, Kind::User(_)) { Some(identity.access.0.changing.lock().await) } else { None };
     let audit = requirements.begin_audit(identity);
-    let result = execute(shared, identity, settings, kind, text).await;
+    let result = execute(shared, identity, settings, kind).await;
     if let Some(audit) = audit {
         audit.finish(result.as_ref().err().cloned()).await;
     }
@@ -265,14 +232,13 @@ async fn execute(
     identity: &Identity,
     settings: &Arc<Mutex<Settings>>,
     kind: &Kind,
-    text: &str,
 ) -> Result<String, SqlError> {
     let warn = |warnings: Vec<String>| settings.lock().unwrap_or_else(PoisonError::into_inner).writes().warn(warnings);
     match kind {
-        Kind::Define(refusal) => {
+        Kind::Define(define) => {
             let zone = settings.lock().unwrap_or_else(PoisonError::into_inner).time_zone();
-            galoo_query::rollup::define::zones::check(text, &zone).map_err(crate::backend::define_error)?;
-            let defined = shared.backend.define(&identity.database, text).await?.ok_or_else(|| refusal.clone())?;
+            define.ddl.check(&identity.database, &zone).map_err(define_error)?;
+            let defined = shared.backend.define(&identity.database, &define.ddl).await?;
             warn(defined.warnings);
             Ok(defined.tag.to_owned())
         }
@@ -292,23 +258,5 @@ async fn execute(
         Kind::Ingest(change) => Box::pin(change.run(shared, identity)).await,
         Kind::Export(export) => Ok(format!("COPY {}", export::run(shared, identity, settings, export).await?)),
         _ => Err(SqlError::new(sqlstate::INTERNAL_ERROR, "the statement is neither DDL nor an export")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_audit_entry_has_the_name_of_a_definition_but_not_its_query() {
-        let entry = |action: &str, detail: &str| Some((action.to_owned(), detail.to_owned()));
-        for (sql, expected) in [
-            ("CREATE OR REPLACE VIEW v AS SELECT 'ann'", entry("create_view", "CREATE OR REPLACE VIEW v")),
-            ("alter rollup r add sum(x)", entry("alter_rollup", "alter rollup r")),
-            ("DROP GAME METRICS", entry("drop_game_metrics", "DROP GAME METRICS")),
-            ("CREATE SCHEMA view", None),
-        ] {
-            assert_eq!(analysis_definition(sql), expected, "{sql}");
-        }
     }
 }

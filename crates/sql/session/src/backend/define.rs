@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use datafusion::sql::sqlparser::ast::SelectItem;
 use galoo_node::NodeError;
 use galoo_pgtypes::sqlstate;
-use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
+use galoo_proto::{meta::ViewDefinition, rollup::Rollup, topic::SYSTEM_GAME};
 use galoo_query::{
-    ReadSnapshot, assumed_types, entity_kinds, metrics,
+    Ddl, ReadSnapshot, assumed_types,
     rollup::{
         define::{self, DefineError},
         statement::{NewRollup, Statement},
@@ -45,22 +45,22 @@ fn passed(done: Result<(), NodeError>, is_harmless: impl Fn(&NodeError) -> bool)
 }
 
 impl NodeSql {
-    /// Executes a DDL statement. Returns `None` if Galoo does not support the statement.
-    pub(super) async fn define_any(&self, game: &str, sql: &str) -> Result<Option<Defined>, SqlError> {
+    /// Implements [`crate::SqlBackend::define`].
+    pub(super) async fn define_any(&self, game: &str, ddl: &Ddl) -> Result<Defined, SqlError> {
+        if game == SYSTEM_GAME {
+            return Err(sql_error(&NodeError::UnknownGame(game.to_owned())));
+        }
         let mut warnings = Warnings::new();
-        let tag = if metrics::Statement::matches(sql).map_err(define_error)? {
-            self.define_metrics(game, sql, &mut warnings).await?
-        } else if let Some(statement) = entity_kinds::Statement::parse(sql).map_err(define_error)? {
-            self.define_entity_kind(game, statement).await?
-        } else if let Some(statement) = views::Statement::parse_in(sql, game).map_err(define_error)? {
-            self.try_sync_catalog().await;
-            self.define_view(game, statement, &mut warnings).await?
-        } else if let Some(statement) = Statement::parse(sql).map_err(define_error)? {
-            self.define_rollup(game, statement, &mut warnings).await?
-        } else {
-            return Ok(None);
+        let tag = match ddl.clone() {
+            Ddl::Metrics(request) => self.define_metrics(game, request, &mut warnings).await?,
+            Ddl::EntityKind(statement) => self.define_entity_kind(game, statement).await?,
+            Ddl::View(statement, _) => {
+                self.try_sync_catalog().await;
+                self.define_view(game, statement, &mut warnings).await?
+            }
+            Ddl::Rollup(statement) => self.define_rollup(game, statement, &mut warnings).await?,
         };
-        Ok(Some(Defined { tag, warnings: warnings.into_iter().collect() }))
+        Ok(Defined { tag, warnings: warnings.into_iter().collect() })
     }
 
     async fn define_rollup(

@@ -23,7 +23,7 @@ use galoo_proto::{
     access::{ChangeAccessRequest, change_access_request::Change},
     topic::SYSTEM_GAME,
 };
-use galoo_query::{Engine, ReadSnapshot, Share};
+use galoo_query::{Ddl, Engine, ReadSnapshot, Share};
 use galoo_storage::view::View;
 use object_store::{ObjectStore, path::Path};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -138,7 +138,7 @@ pub(crate) fn sql_error(error: &NodeError) -> SqlError {
         | NodeError::InvalidState(_)
         | NodeError::GameExists(_) => sqlstate::INVALID_PARAMETER_VALUE,
         NodeError::EventsReplaced(_) => sqlstate::SERIALIZATION_FAILURE,
-        NodeError::Internal(_) => sqlstate::INTERNAL_ERROR,
+        NodeError::Internal(_) | NodeError::Panicked => sqlstate::INTERNAL_ERROR,
         NodeError::ResourceExhausted(CapacityError::Disk(_)) => sqlstate::DISK_FULL,
         NodeError::ResourceExhausted(CapacityError::Memtables(_) | CapacityError::Stalled(_)) => {
             sqlstate::OUT_OF_MEMORY
@@ -316,14 +316,6 @@ impl NodeSql {
         }
         Ok(context)
     }
-
-    /// Implements [`SqlBackend::define`].
-    async fn define_in_game(&self, game: &str, sql: &str) -> Result<Option<Defined>, SqlError> {
-        if game == SYSTEM_GAME {
-            return Err(sql_error(&NodeError::UnknownGame(game.to_owned())));
-        }
-        self.define_any(game, sql).await
-    }
 }
 
 impl SqlBackend for NodeSql {
@@ -425,7 +417,7 @@ impl SqlBackend for NodeSql {
     }
 
     forward_async!(
-        fn define<'a, 'b>(game: &'a str, sql: &'b str) -> Result<Option<Defined>, SqlError>
-        => NodeSql::define_in_game
+        fn define<'a, 'b>(game: &'a str, ddl: &'b Ddl) -> Result<Defined, SqlError>
+        => NodeSql::define_any
     );
 }

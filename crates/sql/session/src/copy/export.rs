@@ -30,10 +30,7 @@ use datafusion::{
         basic::{Compression, ZstdLevel},
         file::properties::WriterProperties,
     },
-    sql::sqlparser::{
-        dialect::PostgreSqlDialect,
-        tokenizer::{Token, TokenWithSpan, Tokenizer},
-    },
+    sql::sqlparser::tokenizer::{Token, TokenWithSpan},
 };
 use futures::StreamExt;
 use galoo_pgtypes::{
@@ -131,7 +128,7 @@ impl Export {
 
     /// Parses a `COPY` whose target is a string literal. Returns `None` for any other statement.
     pub(crate) fn parse(sql: &str) -> Option<Result<Self, SqlError>> {
-        let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location().ok()?;
+        let tokens = crate::statement::tokenize(sql).ok()?;
         let tokens: Vec<_> =
             tokens.into_iter().filter(|spanned| !matches!(spanned.token, Token::Whitespace(_))).collect();
         let is = |at: usize, keyword: &str| match &tokens[at].token {

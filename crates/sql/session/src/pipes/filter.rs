@@ -14,7 +14,7 @@ use galoo_proto::{
     data::{EventFilter, PropertyCondition, Values, property_condition::Test},
     value::{Value, ValueKind, value::Kind},
 };
-use galoo_query::{EVENT_COLUMNS, limits};
+use galoo_query::{EVENT_COLUMNS, limits, spelled};
 
 use crate::{SqlError, statement::syntax_error};
 
@@ -154,7 +154,7 @@ impl<'a> Builder<'a> {
     /// Returns the name of the property that a column shows, and its statistics if the game has it.
     fn property(&self, expr: &Expr) -> Result<(String, Option<&'a PropertyStatus>), SqlError> {
         let written = column(expr).ok_or_else(|| unsupported("an expression in place of a column's name"))?;
-        let column = folded(written);
+        let column = spelled(written);
         let name = match column.strip_prefix("prop.") {
             _ if EVENT_COLUMNS.contains(&column.as_str()) => {
                 return Err(unsupported(&format!("this test of {column}")));
@@ -176,7 +176,7 @@ impl<'a> Builder<'a> {
     }
 
     fn compare(&mut self, expr: &Expr, comparison: Comparison, constants: Vec<Kind>) -> Result<(), SqlError> {
-        if comparison == Comparison::In && column(expr).is_some_and(|name| folded(name) == "event_type") {
+        if comparison == Comparison::In && column(expr).is_some_and(|name| spelled(name) == "event_type") {
             return self.restrict_types(constants);
         }
         let (name, observed) = self.property(expr)?;
@@ -231,10 +231,6 @@ impl<'a> Builder<'a> {
         self.filter.event_types = types;
         Ok(())
     }
-}
-
-fn folded(name: &Ident) -> String {
-    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
 
 /// The classes of values that a filter can compare with each other.

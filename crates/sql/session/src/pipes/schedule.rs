@@ -153,8 +153,8 @@ pub(super) async fn create(
     let owner = owner.ok_or_else(|| SqlError::new(DENIED, "permission denied: a game client cannot own a schedule"))?;
     let sql = with_time(&schedule.query, galoo_node::unix_ms().cast_signed())?;
     let classified = statements(&sql, schedule.webhook.is_some())?;
-    for (piece, kind) in &classified {
-        Access::admit(shared, identity, kind, &piece.text).await?;
+    for (_, kind) in &classified {
+        Access::admit(shared, identity, kind).await?;
     }
 
     // Only the first statement is planned, because a later one may need the effects of those before it.

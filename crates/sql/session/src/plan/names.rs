@@ -8,7 +8,7 @@
 use std::collections::{HashMap, HashSet};
 
 use datafusion::sql::sqlparser::ast::{Expr, Ident, SelectItem, SetExpr, Statement};
-use galoo_query::semantics::default_name;
+use galoo_query::{semantics::default_name, spelled};
 
 /// The output column names that can be derived from a statement without its table schemas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -96,21 +96,17 @@ fn of_items(items: &mut [SelectItem]) -> OutputNames {
 fn item_name(item: &SelectItem) -> Option<String> {
     match item {
         SelectItem::UnnamedExpr(expr) => column_name(expr).or_else(|| unnamed(expr)),
-        SelectItem::ExprWithAlias { alias, .. } => Some(normalized(alias)),
+        SelectItem::ExprWithAlias { alias, .. } => Some(spelled(alias)),
         _ => None,
     }
 }
 
 fn column_name(expr: &Expr) -> Option<String> {
     match expr {
-        Expr::Identifier(ident) => Some(normalized(ident)),
-        Expr::CompoundIdentifier(parts) => parts.last().map(normalized),
+        Expr::Identifier(ident) => Some(spelled(ident)),
+        Expr::CompoundIdentifier(parts) => parts.last().map(spelled),
         _ => None,
     }
-}
-
-fn normalized(ident: &Ident) -> String {
-    if ident.quote_style.is_some() { ident.value.clone() } else { ident.value.to_lowercase() }
 }
 
 /// Returns the name of an unaliased expression, like `FigureColname` in Postgres. Returns `None` for a column

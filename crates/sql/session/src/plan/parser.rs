@@ -13,6 +13,7 @@ use datafusion::{
     arrow::compute::kernels::cast_utils::{parse_interval_month_day_nano, string_to_timestamp_nanos},
     sql::sqlparser::{
         ast::{Query, SetExpr, Statement},
+        keywords::Keyword,
         parser::ParserError,
         tokenizer::Token,
     },
@@ -51,6 +52,8 @@ pub struct Parsed {
     pub copy: Option<Copy>,
     /// Whether the text alone identifies the query: it has no parameters and does not refer to the catalog.
     is_self_contained: bool,
+    /// Whether the query has a clause such as `FOR UPDATE`, which cannot be honoured beyond the statement.
+    pub(super) locks_rows: bool,
     /// The plan cache, if this is a named prepared statement.
     pub(super) cache: Option<PlanCache>,
     /// The parameter types that the client declared.
@@ -62,7 +65,7 @@ pub struct Parsed {
 impl Parsed {
     /// Enables plan caching, if the query is a `SELECT`.
     pub fn prepared(self) -> Self {
-        Self { cache: (self.tag == "SELECT").then(PlanCache::default), ..self }
+        Self { cache: (self.tag == "SELECT" && !self.locks_rows).then(PlanCache::default), ..self }
     }
 
     /// Marks the query as that of an alert.
@@ -163,6 +166,7 @@ fn parse_plain(piece: &RawStatement, mut written: Statement) -> Result<Parsed, S
         as_of: piece.as_of.clone(),
         copy: None,
         is_self_contained: !piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(_))),
+        locks_rows: locks_rows(&piece.tokens),
         cache: None,
         parameter_types: Vec::new(),
         purpose: Some(Purpose::Query),
@@ -200,10 +204,18 @@ fn parse_catalog_query(piece: &RawStatement, mut written: Option<Statement>) -> 
         as_of: piece.as_of.clone(),
         copy: None,
         is_self_contained: false,
+        locks_rows: locks_rows(&piece.tokens),
         cache: None,
         parameter_types: Vec::new(),
         purpose: Some(Purpose::Query),
     })
+}
+
+/// Whether a query or one of its subqueries has a locking clause.
+fn locks_rows(tokens: &[Token]) -> bool {
+    let is =
+        |token: &Token, keywords: &[Keyword]| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
+    tokens.windows(2).any(|pair| is(&pair[0], &[Keyword::FOR]) && is(&pair[1], &[Keyword::UPDATE, Keyword::SHARE]))
 }
 
 /// Parses a query with the catalog rewrites, and returns it with its column names and its command tag.
@@ -285,7 +297,7 @@ fn check(statement: &mut Statement) -> Result<&'static str, SqlError> {
     match statement {
         Statement::Query(query) => {
             check_query(query)?;
-            // Every statement reads an immutable snapshot, so row locks have no effect.
+            // Outside a transaction block the locks would end with the statement. The planner refuses them in one.
             query.locks.clear();
             Ok("SELECT")
         }

@@ -140,6 +140,12 @@ async fn plan_visible(
     runs: bool,
     hides_game: bool,
 ) -> Result<Planned, SqlError> {
+    if parsed.locks_rows && lock(settings).is_in_block() {
+        let message = "FOR UPDATE and FOR SHARE are not supported in a transaction block, because rows are not locked";
+        return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
+            .with_hint("put the condition into the WHERE clause of the UPDATE, and check its row count"));
+    }
+
     // Only a query that may read rows of several shards needs a snapshot that is consistent across them.
     let reads_tables = parsed.written.as_ref().is_some_and(|written| reads(written, |schema| schema != SYSTEM));
     let staleness = lock(settings).staleness();

@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
 use galoo_pgtypes::sqlstate;
+use galoo_query::Ddl;
 
-use super::{Scope, Session, SessionObjects, TransactionState};
+use super::{Scope, Session, SessionObjects, TransactionState, other_role};
 use crate::{
     Shared, SqlError,
-    access::run_command,
+    access::{run_command, without_quoted_secret},
+    backend::define_error,
     statement::{Kind, Modes},
     write::read_only_transaction,
 };
@@ -46,6 +48,10 @@ impl Session {
     ) -> Result<Outcome, SqlError> {
         if kind.is_ddl() && self.lock_settings().is_read_only() {
             return Err(read_only_transaction("DDL"));
+        }
+        if let Some(tag) = kind.destructive_tag().filter(|_| self.is_in_block()) {
+            let message = format!("{tag} cannot run inside a transaction block, because a rollback would not undo it");
+            return Err(SqlError::new(sqlstate::ACTIVE_SQL_TRANSACTION, message).with_hint("enable autocommit"));
         }
 
         let tag: &str = match kind {
@@ -95,6 +101,8 @@ impl Session {
             }
 
             Kind::Nothing(tag) => tag,
+            Kind::SetRole(name) if *name == self.identity.user => "SET",
+            Kind::SetRole(_) => return Err(other_role()),
             Kind::Set { scope, name, value } => {
                 self.set(*scope, name, value.as_deref())?;
                 "SET"
@@ -136,7 +144,10 @@ impl Session {
                 "CLOSE CURSOR ALL"
             }
 
-            Kind::Define(refusal) if !self.identity.is_game => return Err(refusal.clone()),
+            Kind::Define(_) if !self.identity.is_game => {
+                let message = format!("the database {:?} is not a game", self.identity.database);
+                return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
+            }
             Kind::Define(_) | Kind::Pipe(Ok(_)) => {
                 // DDL takes effect at once, so it and the query of an alert see only committed lookup tables.
                 let has_changed_lookups = self.lock_settings().writes().has_changed_lookups();
@@ -173,12 +184,15 @@ impl Session {
         kind: &Kind,
         text: &str,
     ) -> Result<String, SqlError> {
-        if pending.may_miss_lookups {
-            // A view joins a transaction that has changed tables or definitions.
-            let tag = self.writer(shared).define_view(text).await;
-            if let Some(tag) = tag.map_err(|error| crate::access::without_quoted_secret(error, text))? {
-                return Ok(tag.to_owned());
-            }
+        // A view joins a transaction that has changed tables or definitions.
+        if pending.may_miss_lookups
+            && let Kind::Define(define) = kind
+            && let Ddl::View(statement, _) = &define.ddl
+        {
+            let zone = self.lock_settings().time_zone();
+            define.ddl.check(&self.identity.database, &zone).map_err(define_error)?;
+            let tag = self.writer(shared).define_view(statement.clone()).await;
+            return tag.map(str::to_owned).map_err(|error| without_quoted_secret(error, text));
         }
         let result = run_command(shared, &self.identity, &self.settings, kind, text).await;
         let tag = result.map_err(|error| {

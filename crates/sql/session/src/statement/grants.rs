@@ -34,7 +34,6 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
     let (verb, preposition) = if is_grant { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
     let name = |at: usize| match words.0.get(at)? {
         Token::SingleQuotedString(text) => Some(text.clone()),
-        Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_lowercase()),
         _ => words.identifier(at),
     };
     let role = ROLES.into_iter().find(|role| words.identifier(1).as_deref() == Some(role.name())).ok_or_else(|| {

@@ -102,11 +102,7 @@ impl UserChange {
     fn read(verb: &str, words: &Keywords<'_>) -> Result<Self, SqlError> {
         let if_exists = verb == "drop" && words.is(2, "if") && words.is(3, "exists");
         let at = if if_exists { 4 } else { 2 };
-        let name = match words.0.get(at) {
-            Some(Token::Word(word)) if word.quote_style.is_none() => word.value.to_lowercase(),
-            Some(Token::Word(word)) => word.value.clone(),
-            _ => return Err(syntax_error("expected a user name")),
-        };
+        let name = words.identifier(at).ok_or_else(|| syntax_error("expected a user name"))?;
         check_user_name(&name)?;
         let options = words.0.get(at + 1..).unwrap_or_default();
         if verb == "drop" {
@@ -167,7 +163,7 @@ mod tests {
         assert_eq!(altered, Ok(UserChange::Alter("Ann B".to_owned(), secret())));
         let dropped = |if_exists| Ok(UserChange::Drop { name: "ann".to_owned(), if_exists });
         assert_eq!((change("drop user ann"), change("DROP ROLE IF EXISTS ann")), (dropped(false), dropped(true)));
-        assert!(matches!(classify(&split("create user mapping for ann server s").unwrap()[0]), Kind::Define(_)));
+        assert!(matches!(classify(&split("create user mapping for ann server s").unwrap()[0]), Kind::Refused(_)));
     }
 
     #[test]

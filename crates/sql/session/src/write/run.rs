@@ -15,7 +15,6 @@ use super::{
     Relation, TEMP_SCHEMA, Writer,
     create::Contents,
     definition::Definition,
-    read_only_transaction,
     state::Opened,
     syntax::{Action, Name},
     table::Table,
@@ -265,7 +264,7 @@ impl<'a> Run<'a> {
 
     /// Fails if the transaction is read-only.
     pub(super) fn check_writable(&self, verb: &str) -> Result<(), SqlError> {
-        if self.writer.settings().is_read_only() { Err(read_only_transaction(verb)) } else { Ok(()) }
+        self.writer.settings().check_writable(verb)
     }
 
     /// Resolves the target of a statement that changes rows. Returns `None` for `events`.

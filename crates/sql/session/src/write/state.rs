@@ -8,13 +8,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use datafusion::{
-    common::ParamValues,
-    sql::sqlparser::ast::{Ident, Statement},
-};
+use datafusion::{common::ParamValues, sql::sqlparser::ast::Statement};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{meta::LookupChange, validate::event_bytes, value::Event};
-use galoo_query::{schemas::stored_name, visit::visit_relations};
+use galoo_query::{schemas::stored_name, spelled, visit::visit_relations};
 
 use super::{
     TEMP_SCHEMA,
@@ -275,10 +272,9 @@ impl SessionWrites {
     pub(crate) fn visible(&self, statement: Option<&Statement>, runs: bool) -> Result<VisibleTables, SqlError> {
         let mut relations = BTreeSet::<String>::new();
         let mut qualified = Vec::<String>::new();
-        let folded = |name: &Ident| name.quote_style.map_or_else(|| name.value.to_lowercase(), |_| name.value.clone());
         if let Some(statement) = statement {
             let _all = visit_relations(statement, |name| {
-                let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(folded));
+                let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(spelled));
                 match (parts.next(), parts.next().as_deref()) {
                     (None, _) | (_, Some("galoo" | TEMP_SCHEMA)) => {}
                     (Some(table), schema) => {

@@ -5,10 +5,7 @@
 
 use std::ops::Range;
 
-use datafusion::sql::sqlparser::{
-    dialect::PostgreSqlDialect,
-    tokenizer::{Token, TokenWithSpan, Tokenizer},
-};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use galoo_pgtypes::sqlstate;
 
 use crate::{
@@ -33,7 +30,7 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<Located>, SqlError> {
     let mut offsets = Offsets::new(text);
     let mut items = Vec::new();
     let mut depth = 0;
-    for TokenWithSpan { token, span } in Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location()? {
+    for TokenWithSpan { token, span } in crate::statement::tokenize(text)? {
         depth += nesting(&token);
         if depth < 0 {
             break;

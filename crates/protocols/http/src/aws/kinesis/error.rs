@@ -98,7 +98,7 @@ impl From<NodeError> for KinesisError {
             ErrorKind::AlreadyExists => Code::ResourceInUse,
             ErrorKind::ResourceExhausted { .. } => Code::ThroughputExceeded,
             ErrorKind::Unavailable | ErrorKind::Aborted => Code::Unavailable,
-            ErrorKind::OutcomeUnknown | ErrorKind::DataLoss => Code::InternalFailure,
+            ErrorKind::OutcomeUnknown | ErrorKind::DataLoss | ErrorKind::Internal => Code::InternalFailure,
         };
         code.because(error)
     }

@@ -238,7 +238,7 @@ async fn game_metrics_precede_their_events_and_omit_mistyped_values() {
         let mut world = empty();
         let options = format!("price = '{column}', score = '{column}', item = 'item', level = 'level'");
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        let resolved = metrics::Statement::resolve(&world.context(), &[], &[], &sql).await.expect("parses");
+        let resolved = metrics::Statement::of_text(&world.context(), &[], &[], &sql).await.expect("parses");
         let Some(metrics::Statement::Create(parts)) = resolved else { panic!("{sql} creates nothing") };
         for (id, part) in (1..).zip(parts) {
             match part {

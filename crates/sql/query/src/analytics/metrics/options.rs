@@ -116,8 +116,8 @@ pub(super) fn fixed_span_ms(value: &str) -> Option<i64> {
 }
 
 /// The options that a statement names, each with its value or with `None` for its default.
-#[derive(Default)]
-pub(super) struct Changes(BTreeMap<&'static str, Option<String>>);
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Changes(BTreeMap<&'static str, Option<String>>);
 
 impl Changes {
     /// Parses an optional `WITH (name = 'value', ...)`.

@@ -18,7 +18,7 @@ const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
 
 async fn resolve(world: &Fixture, sql: &str) -> Result<Option<Statement>, DefineError> {
-    Statement::resolve(&world.context(), &[], &[], sql).await
+    Statement::of_text(&world.context(), &[], &[], sql).await
 }
 
 /// Creates the rollups and views of a `CREATE GAME METRICS` statement in the fixture.
@@ -294,15 +294,15 @@ async fn a_game_keeps_its_basic_metrics_unless_the_options_differ() {
         (", time_zone = 'UTC'", Some("time_zone")),
     ] {
         let sql = format!("CREATE GAME METRICS WITH (session_gap = '1 month'{options})");
-        let resolved = Statement::resolve(&context, &rollups, &views, &sql).await.expect("is valid");
+        let resolved = Statement::of_text(&context, &rollups, &views, &sql).await.expect("is valid");
         assert_eq!(resolved, Some(Statement::Repeat { differing }), "{sql}");
     }
-    let altered = Statement::resolve(&context, &rollups, &views, "ALTER GAME METRICS RESET (price)").await;
+    let altered = Statement::of_text(&context, &rollups, &views, "ALTER GAME METRICS RESET (price)").await;
     assert!(altered.expect_err("is refused").to_string().contains("DROP GAME METRICS"));
 
     for (options, differing) in [("", None), ("WITH (session_gap = '1 month')", Some("login"))] {
         let without_sessions =
-            Statement::resolve(&context, &rollups, &[], &format!("CREATE GAME METRICS {options}")).await;
+            Statement::of_text(&context, &rollups, &[], &format!("CREATE GAME METRICS {options}")).await;
         assert_eq!(without_sessions.expect("is valid"), Some(Statement::Repeat { differing }));
     }
 }
@@ -316,7 +316,7 @@ async fn repeating_the_statement_resets_no_option() {
         with_metrics(&mut world, &create).await;
         world.views.iter_mut().for_each(|view| view.is_metric = true);
 
-        let repeat = async |sql: &str| Statement::resolve(&world.context(), &[], &world.views, sql).await.expect(sql);
+        let repeat = async |sql: &str| Statement::of_text(&world.context(), &[], &world.views, sql).await.expect(sql);
         assert_eq!(repeat("CREATE GAME METRICS").await, Some(Statement::Omit(option)));
         assert!(matches!(repeat(&create).await, Some(Statement::Create(_))), "{create}");
     }

@@ -110,9 +110,9 @@ impl Typer<'_> {
 
     fn text_operand(&self, symbol: &str, value: Typed) -> Result<Typed> {
         match value.ty.known_type() {
-            Some(sql) if sql != Type::Text && !sql.is_json() && sql != Type::Bytea => {
-                Err(no_function(symbol, &[value, Typed::constant("")]))
-            }
+            // As text, the bytes would be matched in their hexadecimal form.
+            Some(Type::Bytea) => Err(unsupported(format!("{symbol} on bytea"))),
+            Some(sql) if sql != Type::Text && !sql.is_json() => Err(no_function(symbol, &[value, Typed::constant("")])),
             _ => self.coerce(value, Type::Text),
         }
     }
@@ -198,8 +198,13 @@ impl Typer<'_> {
             ("text", [_]) => return self.explicit_cast("text", args),
             ("timestamptz", [_]) => return self.explicit_cast(&Type::TimestampTz.to_string(), args),
             ("numeric.literal", [text]) => return self.numeric_constant(text.clone()),
-            ("json.subscript", [json, _]) => {
+            ("json.subscript", [json, step]) => {
                 let is_sent_as_text = json.ty.is_sent_as_text || json.ty.is(Type::Text);
+                let step = match step.ty.arrow.is_integer() {
+                    true => self.explicit_cast("text", vec![step.clone()])?,
+                    false => step.clone(),
+                };
+                let args = vec![json.clone(), step];
                 return self.function_as(
                     "jsonb_extract_path",
                     args,

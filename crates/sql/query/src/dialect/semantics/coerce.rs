@@ -172,9 +172,9 @@ impl Typer<'_> {
         if value.ty.arrow == to.arrow {
             return Ok(Typed::new(value.expr, to));
         }
-        // DataFusion would convert each inner array to one string.
+        // DataFusion would convert each inner array to one string, and has its own notation for arrays and rows.
         let is_nested = matches!(&value.ty.arrow, DataType::List(element) if element.data_type().is_nested());
-        if is_nested && to.element().is_some() {
+        if is_nested && (to.element().is_some() || to.is(Type::Text)) {
             return Err(unsupported(format!("a cast of a multidimensional array or an array of rows to {to}")));
         }
         if !can_cast_types(&value.ty.arrow, &to.arrow) {

@@ -285,7 +285,8 @@ impl ExprPlanner for OperatorPlanner {
         Ok(PlannerResult::Planned(self.call(symbols, args)))
     }
 
-    /// Plans a subscript of JSON as `->`.
+    /// Plans a subscript of JSON. It equals `->` only for a key that is no number: a number is an index or a key,
+    /// whichever the value has, and finds nothing in a scalar.
     fn plan_field_access(
         &self,
         access: RawFieldAccessExpr,
@@ -293,20 +294,19 @@ impl ExprPlanner for OperatorPlanner {
     ) -> Result<PlannerResult<RawFieldAccessExpr>> {
         let step = match &access.field_access {
             _ if !access.expr.get_type(schema).is_ok_and(|base| base.is_string()) => None,
-            // Unlike the operand of `->`, such a string is also an index into an array.
             GetFieldAccess::NamedStructField { name }
-                if name.try_as_str().flatten().is_some_and(|step| step.parse::<i32>().is_ok()) =>
+                if name.try_as_str().flatten().is_none_or(|step| step.parse::<i32>().is_err()) =>
             {
-                let subscript = Pending::udf(Callee::Function("json.subscript".to_owned()), &self.0, None);
-                return Ok(PlannerResult::Planned(subscript.call(vec![access.expr.clone(), lit(name.clone())])));
+                return Ok(PlannerResult::Planned(
+                    self.call(vec!["->".to_owned()], vec![access.expr, lit(name.clone())]),
+                ));
             }
             GetFieldAccess::NamedStructField { name } => Some(lit(name.clone())),
             GetFieldAccess::ListIndex { key } => Some(key.as_ref().clone()),
             GetFieldAccess::ListRange { .. } => None,
         };
-        Ok(match step {
-            Some(step) => PlannerResult::Planned(self.call(vec!["->".to_owned()], vec![access.expr, step])),
-            None => PlannerResult::Original(access),
-        })
+        let Some(step) = step else { return Ok(PlannerResult::Original(access)) };
+        let subscript = Pending::udf(Callee::Function("json.subscript".to_owned()), &self.0, None);
+        Ok(PlannerResult::Planned(subscript.call(vec![access.expr, step])))
     }
 }

@@ -9,7 +9,7 @@ mod computed;
 mod computed_tests;
 #[cfg(test)]
 mod distinct_tests;
-pub mod zones;
+pub(crate) mod zones;
 
 use arrow::datatypes::FieldRef;
 use datafusion::{

@@ -31,7 +31,7 @@ pub(crate) fn table(name: &ObjectName) -> Option<String> {
 }
 
 /// Returns whether a table's name has no database, or has that of `game`.
-pub(super) fn is_in_game(name: &ObjectName, game: &str) -> bool {
+pub(crate) fn is_in_game(name: &ObjectName, game: &str) -> bool {
     name.0.len() < 3 || name.0[0].as_ident().is_some_and(|database| spelled(database) == game)
 }
 

@@ -3,7 +3,7 @@
 use galoo_node::NodeError;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{GameId, rollup::Rollup};
-use galoo_query::metrics::{self, MetricObject, Statement};
+use galoo_query::metrics::{self, MetricObject, Request, Statement};
 use galoo_storage::rollup::{Definition, FORMAT_VERSION, definition::versions, maintain::rebuild};
 
 use super::{NodeSql, Warnings, define_error, sql_error};
@@ -21,7 +21,7 @@ impl NodeSql {
     pub(super) async fn define_metrics(
         &self,
         game: &str,
-        sql: &str,
+        request: Request,
         warnings: &mut Warnings,
     ) -> Result<&'static str, SqlError> {
         self.try_sync_catalog().await;
@@ -29,21 +29,22 @@ impl NodeSql {
         let has_expired = snapshot.shards.iter().any(|shard| shard.state().events_from_ms > 0);
         let views = snapshot.views.clone();
         let context = self.context_of(game, snapshot)?;
-        let resolved = Statement::resolve(&context, &self.rollups(game), &views, sql).await.map_err(define_error)?;
+        let resolved =
+            Statement::resolve(&context, &self.rollups(game), &views, request).await.map_err(define_error)?;
         drop(context);
         match resolved {
-            Some(Statement::Create(parts)) => {
+            Statement::Create(parts) => {
                 self.put_metrics(game, parts, false, warnings).await?;
                 Ok("CREATE GAME METRICS")
             }
-            Some(Statement::Repeat { differing: Some(option) }) => {
+            Statement::Repeat { differing: Some(option) } => {
                 let message = format!(
                     "the basic metrics of an earlier release already exist, and differ in the option {option:?} or \
                      lack its view"
                 );
                 Err(SqlError::new(sqlstate::DUPLICATE_TABLE, message).with_hint(metrics::REPLACE_BASIC))
             }
-            Some(Statement::Repeat { differing: None }) => {
+            Statement::Repeat { differing: None } => {
                 warnings.insert(format!(
                     "the game keeps the basic metrics of an earlier release, which are slower and count the events of \
                      support tools as activity; {}",
@@ -51,16 +52,16 @@ impl NodeSql {
                 ));
                 Ok("CREATE GAME METRICS")
             }
-            Some(Statement::Omit(option)) => {
+            Statement::Omit(option) => {
                 let message =
                     format!("the game metrics already exist with the option {option:?}, which the statement omits");
                 Err(SqlError::new(sqlstate::DUPLICATE_TABLE, message).with_hint(ALTER_HINT))
             }
-            Some(Statement::Alter(parts)) => {
+            Statement::Alter(parts) => {
                 self.put_metrics(game, parts, true, warnings).await?;
                 Ok("ALTER GAME METRICS")
             }
-            Some(Statement::Drop) | None => {
+            Statement::Drop => {
                 if self.drop_metrics(game, &[]).await?.is_empty() {
                     return Err(SqlError::new(sqlstate::UNDEFINED_TABLE, format!("game {game:?} has no game metrics")));
                 }

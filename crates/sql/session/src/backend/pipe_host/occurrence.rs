@@ -115,7 +115,7 @@ impl<'a> Run<'a> {
         let mut tags = Vec::new();
         for (index, (piece, kind)) in statements.iter().enumerate() {
             self.slot.begin_statement(&kind.shown(&piece.text), format!("{PROTOCOL} {}", self.occurrence.name));
-            Access::admit(self.shared, &self.identity, kind, &piece.text).await?;
+            Access::admit(self.shared, &self.identity, kind).await?;
             if is_report {
                 return Box::pin(self.report(&sql)).await;
             }

@@ -19,7 +19,10 @@ use datafusion::sql::sqlparser::{
 };
 use galoo_pgtypes::sqlstate;
 use galoo_proto::job::Column;
-use galoo_query::visit::{visit_expressions, visit_expressions_mut, visit_tree, visit_tree_mut};
+use galoo_query::{
+    spelled,
+    visit::{visit_expressions, visit_expressions_mut, visit_tree, visit_tree_mut},
+};
 
 use crate::{SqlError, write::unsupported};
 
@@ -67,12 +70,8 @@ pub(super) struct Uses {
     pub(super) is_volatile: bool,
 }
 
-fn folded(name: &Ident) -> String {
-    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
-}
-
 fn last_name(name: &ObjectName) -> String {
-    name.0.last().and_then(|part| part.as_ident()).map(folded).unwrap_or_default()
+    name.0.last().and_then(|part| part.as_ident()).map(spelled).unwrap_or_default()
 }
 
 /// Parses one expression.
@@ -120,8 +119,8 @@ pub(super) fn conjuncts(expr: Expr) -> Vec<Expr> {
 
 fn is_column(expr: &Expr, name: &str) -> bool {
     match expr {
-        Expr::Identifier(column) => folded(column) == name,
-        Expr::CompoundIdentifier(parts) => parts.last().is_some_and(|column| folded(column) == name),
+        Expr::Identifier(column) => spelled(column) == name,
+        Expr::CompoundIdentifier(parts) => parts.last().is_some_and(|column| spelled(column) == name),
         _ => false,
     }
 }
@@ -184,7 +183,7 @@ impl Visitor for FromItems {
         };
         let is_pure = |function: &String| PURE_TABLE_FUNCTIONS.iter().any(|prefix| function.starts_with(prefix));
         self.reads_tables |= !function.as_ref().is_none_or(is_pure);
-        self.names.extend(alias.as_ref().map(|alias| folded(&alias.name)).or(function));
+        self.names.extend(alias.as_ref().map(|alias| spelled(&alias.name)).or(function));
         ControlFlow::Continue(())
     }
 }
@@ -273,11 +272,11 @@ impl Rewriter<'_, '_> {
             Expr::Function(function) => return self.side_of_call(function),
             // Within a subquery, an unknown name belongs to one of its `FROM` items.
             Expr::Identifier(name) => {
-                name.value.starts_with(INPUT) || self.use_column(&folded(name))? || self.depth > 0
+                name.value.starts_with(INPUT) || self.use_column(&spelled(name))? || self.depth > 0
             }
             Expr::CompoundIdentifier(parts) => match parts.as_slice() {
-                [.., table, _] if self.depth > 0 && self.local_names.contains(&folded(table)) => true,
-                [.., table, name] if folded(table) == self.splitter.alias => self.use_column(&folded(name))?,
+                [.., table, _] if self.depth > 0 && self.local_names.contains(&spelled(table)) => true,
+                [.., table, name] if spelled(table) == self.splitter.alias => self.use_column(&spelled(name))?,
                 _ => false,
             },
             _ => true,
@@ -303,12 +302,12 @@ impl Rewriter<'_, '_> {
                 self.uses.has_snapshot_input = true;
                 let _ = visit_expressions(&*expr, |part| {
                     match part {
-                        Expr::Identifier(name) => self.uses.snapshot_names.push(folded(name)),
+                        Expr::Identifier(name) => self.uses.snapshot_names.push(spelled(name)),
                         Expr::CompoundIdentifier(parts) => {
                             if let [.., table, name] = parts.as_slice()
-                                && folded(table) == self.splitter.alias
+                                && spelled(table) == self.splitter.alias
                             {
-                                self.uses.snapshot_names.push(folded(name));
+                                self.uses.snapshot_names.push(spelled(name));
                             }
                         }
                         _ => {}
@@ -320,7 +319,7 @@ impl Rewriter<'_, '_> {
 
         // Names are quoted, so that two spellings of a column share an input.
         if let Expr::CompoundIdentifier(parts) = expr {
-            parts.iter_mut().for_each(|part| *part = Ident::with_quote('"', folded(part)));
+            parts.iter_mut().for_each(|part| *part = Ident::with_quote('"', spelled(part)));
         }
         let text = print(expr)?;
         let inputs = &mut self.splitter.inputs;

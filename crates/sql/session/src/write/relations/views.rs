@@ -23,10 +23,10 @@ use crate::{
 };
 
 impl<'a> Writer<'a> {
-    /// Adds a view statement to the transaction, and returns its command tag. Returns `None` for other DDL.
-    pub(crate) fn define_view(self, text: &'a str) -> BoxFuture<'a, Result<Option<&'static str>, SqlError>> {
+    /// Adds a view statement to the transaction, and returns its command tag.
+    pub(crate) fn define_view(self, statement: Statement) -> BoxFuture<'a, Result<&'static str, SqlError>> {
         async move {
-            let tag = Run::new(self, "", None)?.define_view(text).await;
+            let tag = Run::new(self, "", None)?.define_view(statement).await;
             self.state(State::release_unchanged);
             tag
         }
@@ -35,23 +35,22 @@ impl<'a> Writer<'a> {
 }
 
 impl Run<'_> {
-    async fn define_view(&self, text: &str) -> Result<Option<&'static str>, SqlError> {
-        match Statement::parse_in(text, &self.writer.identity.database).map_err(define_error)? {
-            Some(Statement::Create { view, replace, if_not_exists }) => {
+    async fn define_view(&self, statement: Statement) -> Result<&'static str, SqlError> {
+        match statement {
+            Statement::Create { view, replace, if_not_exists } => {
                 self.begin_definition("CREATE VIEW", &view.name).await?;
                 if !if_not_exists || self.definitions()?.view(&view.name).is_none() {
                     self.create_view(view, replace).await?;
                 }
-                Ok(Some("CREATE VIEW"))
+                Ok("CREATE VIEW")
             }
-            Some(Statement::Drop { names, if_exists, cascade }) => {
+            Statement::Drop { names, if_exists, cascade } => {
                 self.begin_definition("DROP VIEW", &names.join(", ")).await?;
                 if let Some(edit) = self.definitions()?.drop_views(names, if_exists, cascade)? {
                     self.add_edit(edit)?;
                 }
-                Ok(Some("DROP VIEW"))
+                Ok("DROP VIEW")
             }
-            None => Ok(None),
         }
     }
 

@@ -71,7 +71,7 @@ impl Game {
 
     async fn define(&mut self, options: &str) {
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        let resolved = Statement::resolve(&self.world.context(), &[], &[], &sql).await.expect("parses");
+        let resolved = Statement::of_text(&self.world.context(), &[], &[], &sql).await.expect("parses");
         let Some(Statement::Create(objects)) = resolved else { panic!("no metrics") };
         for (id, object) in (1..).zip(objects) {
             match object {
@@ -481,7 +481,7 @@ async fn options_that_do_not_fit_are_rejected_by_name() {
         ("rates = 'fx; DROP TABLE fx'", "the name of a table"),
     ] {
         let sql = format!("CREATE GAME METRICS WITH ({options})");
-        let parsed = Statement::resolve(&game.world.context(), &[], &[], &sql).await;
+        let parsed = Statement::of_text(&game.world.context(), &[], &[], &sql).await;
         assert!(
             matches!(&parsed, Err(DefineError::Syntax(message)) if message.contains(cause)),
             "{options}: {parsed:?}"

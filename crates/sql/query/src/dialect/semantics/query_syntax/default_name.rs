@@ -50,7 +50,7 @@ fn strong_name(expr: &Expr) -> Option<String> {
             let [AccessExpr::Dot(field)] = access_chain.as_slice() else { return None };
             return identifier(field);
         }
-        Expr::Function(function) => return Some(function.name.0.last()?.as_ident()?.value.to_lowercase()),
+        Expr::Function(function) => return Some(function.name.0.last()?.as_ident()?.value.to_ascii_lowercase()),
         Expr::Subquery(query) => match query.body.as_ref() {
             SetExpr::Select(select) => match select.projection.first()? {
                 SelectItem::UnnamedExpr(expr) => return default_name(expr),

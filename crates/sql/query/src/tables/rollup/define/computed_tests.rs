@@ -169,7 +169,7 @@ async fn game_metrics_take_paths_and_expressions() {
         let mut world = world();
         let sql = format!("CREATE GAME METRICS WITH (purchase = 'buy', price = '{price}')");
         let Some(Statement::Create(parts)) =
-            Statement::resolve(&world.context(), &[], &[], &sql).await.expect("parses")
+            Statement::of_text(&world.context(), &[], &[], &sql).await.expect("parses")
         else {
             panic!("{sql} creates nothing")
         };

@@ -17,7 +17,7 @@ use crate::{
     dialect::syntax,
     rollup::statement::Statement,
     semantics::instants::INSTANT,
-    visit::{visit_expressions, visit_expressions_mut},
+    visit::{SyntaxNode, visit_expressions, visit_expressions_mut},
 };
 
 /// The functions that return one of their arguments, or do not look at it.
@@ -37,26 +37,26 @@ pub(super) fn with_instants(sql: &str) -> Result<String, DefineError> {
     Ok(syntax::text_of(&expr))
 }
 
-/// Fails if `sql` defines a rollup or metrics with an expression that means something else in `zone` than in UTC.
-pub fn check(sql: &str, zone: &Zone) -> Result<(), DefineError> {
-    let visit = |expr: &Expr| match depends_on(expr, zone) {
+/// Applies [`check_expressions`] to what a statement adds to a rollup.
+pub(crate) fn check_rollup(statement: &Statement, zone: &Zone) -> Result<(), DefineError> {
+    match statement {
+        _ if zone.is_utc() => Ok(()),
+        Statement::Create { rollup, .. } => check_expressions(&computed::select(&rollup.select)?, zone),
+        Statement::Alter { added, .. } => added.iter().try_for_each(|item| match item {
+            SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => check_expressions(expr, zone),
+            _ => Ok(()),
+        }),
+        Statement::Drop { .. } => Ok(()),
+    }
+}
+
+/// Fails if an expression means something else in `zone` than in UTC.
+pub(crate) fn check_expressions(node: &impl SyntaxNode, zone: &Zone) -> Result<(), DefineError> {
+    let visit = |expr: &Expr| match !zone.is_utc() && depends_on(expr, zone) {
         true => ControlFlow::Break(expr.to_string()),
         false => ControlFlow::Continue(()),
     };
-    let found = match Statement::parse(sql) {
-        _ if zone.is_utc() => None,
-        Ok(Some(Statement::Create { rollup, .. })) => {
-            visit_expressions(&computed::select(&rollup.select)?, visit).break_value()
-        }
-        Ok(Some(Statement::Alter { added, .. })) => added.iter().find_map(|item| match item {
-            SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
-                visit_expressions(expr, visit).break_value()
-            }
-            _ => None,
-        }),
-        _ => visit_expressions(&crate::metrics::expressions(sql), visit).break_value(),
-    };
-    let Some(expr) = found else { return Ok(()) };
+    let ControlFlow::Break(expr) = visit_expressions(node, visit) else { return Ok(()) };
     let name = zone.name();
     Err(unmaintainable(format!(
         "{expr} depends on the connection's time zone, {name}; name the zone, as in time_bucket('1 day', event_time, \

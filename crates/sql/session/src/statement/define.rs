@@ -1,0 +1,82 @@
+//! `CREATE`, `ALTER` and `DROP` of a view, a rollup, the game metrics or a kind of entity.
+
+use std::sync::Arc;
+
+use datafusion::sql::sqlparser::tokenizer::Token;
+use galoo_query::{Ddl, entity_kinds, metrics, rollup};
+
+use super::{Keywords, Kind, RawStatement, unsupported};
+use crate::{SqlError, backend::define_error};
+
+/// Maximum number of words before the body of a statement that its audit entry records.
+const HEADER_WORDS_MAX: usize = 16;
+
+/// A statement that defines or drops an object.
+#[derive(Debug, PartialEq)]
+pub struct Define {
+    pub(crate) ddl: Ddl,
+    /// The first keyword, in lower case.
+    verb: String,
+    /// The words before the statement's query or options, which may name players.
+    header: String,
+}
+
+/// Parses a statement that begins with `CREATE`, `ALTER` or `DROP` and is of no other [`Kind`].
+pub(super) fn parse(piece: &RawStatement) -> Result<Kind, SqlError> {
+    let words = Keywords(&piece.tokens);
+    let Some(ddl) = Ddl::parse(&piece.text).map_err(define_error)? else {
+        return Err(unsupported(&format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase()));
+    };
+    let is_in_header = |(at, token): &(usize, &Token)| {
+        matches!(token, Token::Word(_) | Token::Comma | Token::Period)
+            && !["as", "with", "add", "set", "reset"].contains(&&*words.at(*at))
+    };
+    let header = piece.tokens.iter().enumerate().take(HEADER_WORDS_MAX).take_while(is_in_header);
+    let header: Vec<String> = header.map(|(_, token)| token.to_string()).collect();
+    Ok(Kind::Define(Arc::new(Define { ddl, verb: words.at(0), header: header.join(" ") })))
+}
+
+impl Define {
+    /// Returns the action and the detail of the statement's audit entry.
+    pub(crate) fn audit(&self) -> (String, String) {
+        let object = match &self.ddl {
+            Ddl::Metrics(_) => "game_metrics",
+            Ddl::View(..) => "view",
+            Ddl::Rollup(_) => "rollup",
+            Ddl::EntityKind(entity_kinds::Statement::Create { kind, .. }) => {
+                return ("declare_entity_kind".to_owned(), kind.name.clone());
+            }
+            Ddl::EntityKind(entity_kinds::Statement::Drop { name, .. }) => {
+                return ("drop_entity_kind".to_owned(), name.clone());
+            }
+        };
+        (format!("{}_{object}", self.verb), self.header.clone())
+    }
+
+    /// Returns the command tag, if the statement deletes aggregates. Those of expired events cannot be computed again.
+    pub(crate) fn destructive_tag(&self) -> Option<&'static str> {
+        match &self.ddl {
+            Ddl::Metrics(metrics::Request::Drop) => Some("DROP GAME METRICS"),
+            Ddl::Rollup(rollup::statement::Statement::Drop { .. }) => Some("DROP ROLLUP"),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::statement::{Kind, classify, single};
+
+    #[test]
+    fn an_audit_entry_has_the_name_of_a_definition_but_not_its_query() {
+        for (sql, action, detail) in [
+            ("CREATE OR REPLACE VIEW v AS SELECT 'ann'", "create_view", "CREATE OR REPLACE VIEW v"),
+            ("alter rollup r add sum(x)", "alter_rollup", "alter rollup r"),
+            ("DROP GAME METRICS", "drop_game_metrics", "DROP GAME METRICS"),
+            ("CREATE ENTITY KIND Guilds PREFIX 'g:'", "declare_entity_kind", "guilds"),
+        ] {
+            let Kind::Define(define) = classify(&single(sql).unwrap()) else { panic!("{sql}") };
+            assert_eq!(define.audit(), (action.to_owned(), detail.to_owned()));
+        }
+    }
+}

@@ -1,0 +1,102 @@
+"""A session honours a statement or refuses it. Usage: sessions.py GALOO SCENARIO ..."""
+
+import contextlib
+
+from galoo_nodes import Cluster, run_scenarios
+from galoo_nodes.sql import Session
+
+BEGIN = ("BEGIN", "BEGIN")
+ROLLBACK = ("ROLLBACK", "ROLLBACK")
+UNCHANGED = ("SELECT id, owner FROM items", [(1, None)])
+
+
+@contextlib.contextmanager
+def shop(binary):
+    """Yields a session of a game with one event and one unsold item."""
+    with Cluster(binary, 1, is_standalone=True) as cluster:
+        cluster.form()
+        cluster.cli("game", "create", "g", "--shards", "2")
+        session = Session(cluster.nodes[0])
+        session.check(
+            ("INSERT INTO events (player_id, event_type) VALUES ('ann', 'login')", "INSERT 0 1"),
+            ("CREATE TABLE items (id int, owner text)", "CREATE TABLE"),
+            ("INSERT INTO items VALUES (1, NULL)", "INSERT 0 1"),
+        )
+        yield session
+
+
+def rollbacks(binary):
+    with shop(binary) as session:
+        session.check(("BEGIN INSERT INTO items VALUES (2, 'kim'); COMMIT", "42601"), UNCHANGED)
+        session.check(BEGIN, ("COMMIT AND CHAIN", "COMMIT"), ("DELETE FROM items", "DELETE 1"), ROLLBACK, UNCHANGED)
+
+        days = "SELECT time_bucket('1 day', event_time) AS day, count(*) AS n FROM events GROUP BY 1"
+        session.check(
+            (f"CREATE ROLLUP days AS {days}", "CREATE ROLLUP"),
+            ("CREATE GAME METRICS", "CREATE GAME METRICS"),
+            ("CREATE TOPIC 'g.in'", "CREATE TOPIC"),
+            ("CREATE TOPIC 'g.out'", "CREATE TOPIC"),
+            ("CREATE SOURCE feed FROM TOPIC 'g.in' WITH (player = 'user')", "CREATE SOURCE"),
+            ("CREATE SINK copy TO TOPIC 'g.out'", "CREATE SINK"),
+        )
+        for tag, name in [
+            ("DROP ROLLUP", "days"),
+            ("DROP GAME METRICS", ""),
+            ("DROP SOURCE", "feed"),
+            ("DROP SINK", "copy"),
+            ("DROP TOPIC", "'g.in'"),
+        ]:
+            # The second statement would fail if the first had had an effect.
+            session.check(BEGIN, (f"{tag} {name}", "25001"), ROLLBACK, (f"{tag} {name}", tag))
+
+
+def guarantees(binary):
+    with shop(binary) as session:
+        for query in [
+            "SELECT id FROM items FOR UPDATE",
+            "SELECT id FROM items WHERE owner IS NULL FOR SHARE",
+            "WITH free AS (SELECT id FROM items FOR UPDATE SKIP LOCKED) SELECT id FROM free",
+        ]:
+            session.check((query, [(1,)]), BEGIN, (query, "0A000"), ROLLBACK)
+
+        serializable = ("BEGIN ISOLATION LEVEL SERIALIZABLE", "BEGIN")
+        for write in [
+            "UPDATE items SET owner = 'ann'",
+            "INSERT INTO items VALUES (2, 'kim')",
+            "INSERT INTO events (player_id, event_type) VALUES ('kim', 'login')",
+            "DELETE FROM events WHERE player_id = 'ann'",
+        ]:
+            session.check(serializable, UNCHANGED, (write, "0A000"), ROLLBACK)
+
+        session.check(
+            ("SET ROLE analyst", "0A000"),
+            ("SET LOCAL ROLE TO 'analyst'", "0A000"),
+            ("SET SESSION AUTHORIZATION analyst", "0A000"),
+            ("SELECT set_config('role', 'analyst', false)", "0A000"),
+            ("SET ROLE galoo", "SET"),
+            ("SET ROLE NONE", "SET"),
+            ("SET SESSION AUTHORIZATION DEFAULT", "SET"),
+            ("SET DateStyle = DMY", "22023"),
+            ("SET bytea_output = escape", "22023"),
+            ("SET transform_null_equals = on", "22023"),
+            ("SET DateStyle = ISO", "SET"),
+        )
+
+
+def folded_names(binary):
+    with shop(binary) as session:
+        days = "SELECT time_bucket('1 day', event_time) AS day, count(*) AS Выручка FROM events GROUP BY 1"
+        session.check(
+            (f"CREATE ROLLUP days AS {days}", "CREATE ROLLUP"),
+            ("ALTER ROLLUP days ADD count(player_id) AS ÉTÉ", "ALTER ROLLUP"),
+            (f"CREATE VIEW plain AS {days}", "CREATE VIEW"),
+            ("CREATE VIEW listed (Выручка, выручка) AS SELECT 1, 2", "CREATE VIEW"),
+            ('SELECT Выручка, "ÉtÉ" FROM days', [(1, 1)]),
+            ("SELECT Выручка FROM plain", [(1,)]),
+            ("SELECT выручка, Выручка FROM listed", [(2, 1)]),
+            ("SELECT Ö FROM (VALUES (1, 2)) AS t (ö, Ö)", [(2,)]),
+        )
+
+
+if __name__ == "__main__":
+    run_scenarios(rollbacks, guarantees, folded_names)
