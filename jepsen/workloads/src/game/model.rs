@@ -61,6 +61,8 @@ pub(super) struct Model {
     pub(super) watched: String,
     /// The ids that are forgotten, or may be.
     forgotten: BTreeSet<String>,
+    /// The forgotten players who have had events again, through an alias that was made concurrently with the erasure.
+    returned: BTreeSet<String>,
 }
 
 impl Event {
@@ -179,6 +181,11 @@ impl Model {
         self.forgotten.iter().rfind(|id| id.starts_with('p')).cloned()
     }
 
+    /// Returns a player who was forgotten and has had no event since, so that no copy may name her.
+    pub(super) fn absent_player(&self) -> Option<String> {
+        self.forgotten.difference(&self.returned).filter(|id| id.starts_with('p')).last().cloned()
+    }
+
     fn active_ids(&self, prefix: char) -> Vec<String> {
         let ids = (0..u32::MAX).map(|number| format!("{prefix}{number}"));
         ids.filter(|id| !self.forgotten.contains(id)).take(ACTIVE_IDS).collect()
@@ -198,9 +205,11 @@ impl Model {
     /// Returns the game that has the `observed` data. Outcomes differ otherwise only in the ids that were forgotten.
     pub(super) fn merge(mut outcomes: Vec<Self>, observed: Data) -> Self {
         let forgotten: BTreeSet<String> = outcomes.iter().flat_map(|outcome| &outcome.forgotten).cloned().collect();
-        let Self { mut aliases, watched, .. } = outcomes.swap_remove(0);
+        let Self { mut aliases, watched, mut returned, .. } = outcomes.swap_remove(0);
+        let owners = observed.events.values().map(|event| &event.owner);
+        returned.extend(owners.filter(|owner| forgotten.contains(*owner)).cloned());
         aliases.retain(|device, _| !forgotten.contains(device));
-        Self { data: observed, aliases, watched, forgotten }
+        Self { data: observed, aliases, watched, forgotten, returned }
     }
 
     fn after(&self, step: &Step) -> Self {
@@ -304,6 +313,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_player_who_gets_an_alias_after_her_erasure_is_not_absent() {
+        let mut model = Model::initial();
+        model.data.events.insert(1, Event { sender: "d0".to_owned(), ..Event::of_rollback("d0") });
+        let alias = Action::Alias { device: "d0".to_owned(), player: "p1".to_owned() };
+        let steps = [(2, Action::Forget("p1".to_owned())), (3, alias)];
+        let steps = steps.map(|(number, action)| Step { number, delay: Duration::ZERO, action });
+        for (order, absent) in [(0, None), (1, Some("p1"))] {
+            let outcomes = model.outcomes(&steps);
+            let observed = outcomes[order].data.clone();
+            assert_eq!(Model::merge(outcomes, observed).absent_player().as_deref(), absent);
+        }
+    }
 
     #[test]
     fn an_update_during_the_removal_of_an_alias_neither_skips_nor_loses_an_event() {

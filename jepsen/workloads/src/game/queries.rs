@@ -165,7 +165,7 @@ impl Query {
                 (Request::GoldFrom(lowest), rows)
             }
             Self::Copied => {
-                let forgotten = model.forgotten_player().unwrap_or_default();
+                let forgotten = model.absent_player().unwrap_or_default();
                 (Request::Sql(format!("SELECT player_id FROM copied WHERE player_id = '{forgotten}'")), Vec::new())
             }
             // Without any event, the property may have no column.
