@@ -98,5 +98,14 @@ def folded_names(binary):
         )
 
 
+def nested_rows(binary):
+    with shop(binary) as session:
+        session.check(
+            ("SELECT array_agg(ROW(id, 'a b', owner)) FROM items", [(['(1,"a b",)'],)]),
+            ("SELECT array_agg(ROW(id, 2)) FROM items WHERE id = 2", [(None,)]),
+            ("SELECT ROW(1, ROW(2, 3))", [('(1,"(2,3)")',)]),
+        )
+
+
 if __name__ == "__main__":
-    run_scenarios(rollbacks, guarantees, folded_names)
+    run_scenarios(rollbacks, guarantees, folded_names, nested_rows)

@@ -250,3 +250,8 @@ fn a_lock_level_role_or_style_that_cannot_be_honoured_is_refused() {
 fn only_the_ascii_letters_of_a_name_are_folded() {
     run("sessions", "folded_names");
 }
+
+#[test]
+fn rows_in_arrays_and_rows_have_the_notation_of_postgresql() {
+    run("sessions", "nested_rows");
+}

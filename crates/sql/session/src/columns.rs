@@ -7,7 +7,10 @@ use std::sync::Arc;
 use arrow_pg::datatypes::{PG_OID_ALIAS_KEY, field_into_pg_type};
 use datafusion::{
     arrow::{
-        array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray, StructArray, new_null_array},
+        array::{
+            Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions, StringArray, StructArray,
+            new_null_array,
+        },
         compute::{CastOptions, can_cast_types, cast_with_options},
         datatypes::{DataType, Field, FieldRef, IntervalUnit, Schema, SchemaRef, TimeUnit, TimestampMillisecondType},
         error::ArrowError,
@@ -94,6 +97,13 @@ impl Columns {
         {
             return Ok(texts);
         }
+        if let (Some(lists), DataType::List(element)) = (array.as_list_opt::<i32>(), kind)
+            && lists.value_type().is_nested()
+        {
+            let values = Self::to_wire(lists.values(), element.data_type(), zone)?;
+            let lists = ListArray::try_new(element.clone(), lists.offsets().clone(), values, lists.nulls().cloned())?;
+            return Ok(Arc::new(lists));
+        }
         if let Some(rows) = array.as_struct_opt()
             && let Some(texts) = record_texts(rows, zone)?
         {
@@ -147,6 +157,7 @@ fn record_texts(rows: &StructArray, zone: &Zone) -> Result<Option<ArrayRef>, Sql
         let texts = match field.data_type() {
             _ if *field.name() != format!("c{index}") => None,
             DataType::Null => Some(new_null_array(&DataType::Utf8, rows.len())),
+            DataType::Struct(_) => record_texts(column.as_struct(), zone)?,
             _ => Columns::as_text(column.as_ref(), None, zone)?,
         };
         let Some(texts) = texts else { return Ok(None) };
