@@ -98,10 +98,10 @@ impl Columns {
             return Ok(texts);
         }
         if let (Some(lists), DataType::List(element)) = (array.as_list_opt::<i32>(), kind)
-            && lists.value_type().is_nested()
+            && let Some(rows) = lists.values().as_struct_opt()
+            && let Some(texts) = record_texts(rows, zone)?
         {
-            let values = Self::to_wire(lists.values(), element.data_type(), zone)?;
-            let lists = ListArray::try_new(element.clone(), lists.offsets().clone(), values, lists.nulls().cloned())?;
+            let lists = ListArray::try_new(element.clone(), lists.offsets().clone(), texts, lists.nulls().cloned())?;
             return Ok(Arc::new(lists));
         }
         if let Some(rows) = array.as_struct_opt()
