@@ -277,7 +277,8 @@ fn unsupported(prefix: &[u8], text: &str) -> Option<&'static str> {
     let signature =
         UNSUPPORTED.iter().find(|(at, magic, _)| prefix.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
     let head = || text.chars().take(BINARY_CHECK_CHARS);
-    let controls = head().filter(|letter| letter.is_control() && !letter.is_whitespace()).count();
+    // JSON escapes only the control characters below the space, so a valid file may have many of the others.
+    let controls = head().filter(|letter| *letter < ' ' && !letter.is_whitespace()).count();
     let is_binary = controls > 2 && controls * 25 > head().count();
     let binary =
         "it is binary data, not JSON, CSV or Parquet; for UTF-16 without a byte order mark, specify --encoding";

@@ -81,6 +81,15 @@ proptest! {
 }
 
 #[test]
+fn control_characters_that_json_does_not_escape_are_not_binary_data() {
+    for letter in ["\u{7f}", "\u{80}", "\u{9f}"] {
+        let value = Some(Value { kind: Some(Kind::String(letter.repeat(50))) });
+        let cell = Cell { family: "f".into(), qualifier: "q".into(), value, ..Cell::default() };
+        assert!(read(&lossless::cell_line("ann", &cell), None).unwrap()[0].is_ok(), "{letter:?}");
+    }
+}
+
+#[test]
 fn the_longest_cell_is_read_and_a_longer_line_is_skipped() {
     let line = |bytes| {
         let value = Some(Value { kind: Some(Kind::String("\0".repeat(bytes))) });

@@ -73,7 +73,7 @@ const STATEMENTS: &[(&str, &str, &[Entry])] = &[
             ("Pipe", PIPES),
             ("Prepare Execute", NoStep("runs another statement")),
             ("User SetTransaction Rollback RollbackTo Savepoint Release Set Reset DiscardAll Deallocate", NO_DATA),
-            ("Query Export Show ShowAll Declare Fetch Move Close Nothing Refused", ReadOnly),
+            ("Query Export Show ShowAll Declare Fetch Move Close SetRole Nothing Refused", ReadOnly),
         ],
     ),
     (

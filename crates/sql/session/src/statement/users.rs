@@ -102,7 +102,11 @@ impl UserChange {
     fn read(verb: &str, words: &Keywords<'_>) -> Result<Self, SqlError> {
         let if_exists = verb == "drop" && words.is(2, "if") && words.is(3, "exists");
         let at = if if_exists { 4 } else { 2 };
-        let name = words.identifier(at).ok_or_else(|| syntax_error("expected a user name"))?;
+        let name = match words.0.get(at) {
+            // An empty name fails the check of names, which states the rules.
+            Some(Token::Word(_)) => words.identifier(at).unwrap_or_default(),
+            _ => return Err(syntax_error("expected a user name")),
+        };
         check_user_name(&name)?;
         let options = words.0.get(at + 1..).unwrap_or_default();
         if verb == "drop" {
