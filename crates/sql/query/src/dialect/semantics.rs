@@ -36,6 +36,7 @@ mod provider;
 mod query_syntax;
 mod relations;
 mod shift;
+mod stored_names;
 mod subqueries;
 mod type_names;
 mod types;
@@ -95,6 +96,10 @@ pub async fn plan_with_parameters(
         other => (other, false),
     };
 
+    // Only SQL from before cluster version 5 is planned without zoned times.
+    if !QuerySettings::has_zoned_times(session) {
+        stored_names::preserve(&mut statement);
+    }
     query_syntax::expand_analyses(&mut statement, session)?;
 
     // Table lookups are async and planning is not, so the tables are loaded first.
