@@ -58,6 +58,8 @@ def guarantees(binary):
             "WITH free AS (SELECT id FROM items FOR UPDATE SKIP LOCKED) SELECT id FROM free",
         ]:
             session.check((query, [(1,)]), BEGIN, (query, "0A000"), ROLLBACK)
+        prefix = "SELECT substring('abc' FROM 1 FOR share) FROM (SELECT 2 AS share) AS t"
+        session.check(BEGIN, (prefix, [("ab",)]), ROLLBACK)
 
         serializable = ("BEGIN ISOLATION LEVEL SERIALIZABLE", "BEGIN")
         for write in [

@@ -12,14 +12,17 @@ use std::{
 use datafusion::{
     arrow::compute::kernels::cast_utils::{parse_interval_month_day_nano, string_to_timestamp_nanos},
     sql::sqlparser::{
-        ast::{Query, SetExpr, Statement},
-        keywords::Keyword,
+        ast::{Query, SetExpr, Statement, Visitor},
         parser::ParserError,
         tokenizer::Token,
     },
 };
 use galoo_pgtypes::{Type, sqlstate};
-use galoo_query::{assumed_types::Purpose, limits, visit::visit_relations};
+use galoo_query::{
+    assumed_types::Purpose,
+    limits,
+    visit::{visit_relations, visit_tree},
+};
 
 use super::{OutputNames, cache::PlanCache, coalesce::QueryKey, compatibility, names, rewrite};
 use crate::{
@@ -152,6 +155,7 @@ fn parse_copy(piece: &RawStatement) -> Result<Parsed, SqlError> {
 
 /// Finishes parsing a query that does not refer to the catalog.
 fn parse_plain(piece: &RawStatement, mut written: Statement) -> Result<Parsed, SqlError> {
+    let locks_rows = locks_rows(&written);
     rewrite::apply_to_plain(&mut written);
     let names = names::prepare(&mut written);
     let tag = check(&mut written)?;
@@ -166,7 +170,7 @@ fn parse_plain(piece: &RawStatement, mut written: Statement) -> Result<Parsed, S
         as_of: piece.as_of.clone(),
         copy: None,
         is_self_contained: !piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(_))),
-        locks_rows: locks_rows(&piece.tokens),
+        locks_rows,
         cache: None,
         parameter_types: Vec::new(),
         purpose: Some(Purpose::Query),
@@ -175,6 +179,7 @@ fn parse_plain(piece: &RawStatement, mut written: Statement) -> Result<Parsed, S
 
 /// Finishes parsing a query that refers to the catalog. `written` is `None` if the plain parser rejected it.
 fn parse_catalog_query(piece: &RawStatement, mut written: Option<Statement>) -> Result<Parsed, SqlError> {
+    let locks_rows = written.as_ref().is_some_and(locks_rows);
     let (rewritten, rewritten_names, tag) = parse_rewritten(&piece.text)?;
     let oid_lists = rewrite::oid_lists(&rewritten);
 
@@ -204,7 +209,7 @@ fn parse_catalog_query(piece: &RawStatement, mut written: Option<Statement>) -> 
         as_of: piece.as_of.clone(),
         copy: None,
         is_self_contained: false,
-        locks_rows: locks_rows(&piece.tokens),
+        locks_rows,
         cache: None,
         parameter_types: Vec::new(),
         purpose: Some(Purpose::Query),
@@ -212,10 +217,16 @@ fn parse_catalog_query(piece: &RawStatement, mut written: Option<Statement>) -> 
 }
 
 /// Whether a query or one of its subqueries has a locking clause.
-fn locks_rows(tokens: &[Token]) -> bool {
-    let is =
-        |token: &Token, keywords: &[Keyword]| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
-    tokens.windows(2).any(|pair| is(&pair[0], &[Keyword::FOR]) && is(&pair[1], &[Keyword::UPDATE, Keyword::SHARE]))
+fn locks_rows(statement: &Statement) -> bool {
+    struct Locks;
+    impl Visitor for Locks {
+        type Break = ();
+
+        fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+            if query.locks.is_empty() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        }
+    }
+    visit_tree(statement, &mut Locks).is_break()
 }
 
 /// Parses a query with the catalog rewrites, and returns it with its column names and its command tag.
