@@ -94,7 +94,7 @@ def session_rows():
     ]:
         yield Row(f"Kind.{kind}", DESCRIBE, statement, before=before)
     yield from [
-        Row("Kind.SetRole", DESCRIBE, "SET ROLE somebody", "0A000"),
+        Row("Kind.SetRole", DESCRIBE, "SET ROLE other_user", "0A000"),
         Row("Kind.Commit", APPEND, "COMMIT", before=f"BEGIN; {INSERT} VALUES ('a', 'b')"),
         Row("Kind.Prepare", READ, f"PREPARE p AS {COUNT} WHERE seq = $1"),
         Row("Kind.Execute", READ, f"EXECUTE p (({COUNT}))", before="PREPARE p AS SELECT $1"),
