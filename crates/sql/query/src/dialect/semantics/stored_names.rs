@@ -82,7 +82,7 @@ mod tests {
             r#"SELECT выручка FROM jsonb_to_record('{"выручка": 7, "Выручка": 8}') AS t (Выручка int)"#,
             r#"SELECT "Выручка" FROM (VALUES (7)) AS t ("Выручка")"#,
         ] {
-            assert_eq!(world.rows(sql).await, world.rows("SELECT 7").await, "{sql}");
+            assert_eq!(world.rows(sql).await, world.rows("SELECT 7 AS выручка").await, "{sql}");
         }
     }
 }
