@@ -12,12 +12,10 @@ use std::{error::Error as _, io::IsTerminal};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use futures::TryStreamExt;
+use galoo_tokens::Offsets;
 use rustyline::{DefaultEditor, error::ReadlineError};
 use serde_json::{Value, json};
-use sqlparser::{
-    dialect::PostgreSqlDialect,
-    tokenizer::{Location, Token, Tokenizer},
-};
+use sqlparser::tokenizer::Token;
 use tokio::task::block_in_place;
 use tokio_postgres::{SimpleQueryMessage, types::Type};
 
@@ -243,17 +241,14 @@ fn entered(text: &mut String, line: &str) -> InputState {
 /// Splits `text` at each `;` outside strings, quoted identifiers and comments. Text that cannot be tokenized is
 /// returned whole, so that the server reports the error.
 pub(super) fn statements(text: &str) -> Vec<&str> {
-    let Ok(tokens) = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location() else { return vec![text] };
-    let ends = tokens.iter().filter(|token| token.token == Token::SemiColon).map(|token| token.span.start);
-    let mut ends = ends.peekable();
-    let (mut here, mut start, mut found) = (Location::new(1, 1), 0, Vec::new());
-    for (at, character) in text.char_indices() {
-        if ends.next_if_eq(&here).is_some() {
-            found.push(&text[start..at]);
-            start = at + character.len_utf8();
-        }
-        let (line, column) = if character == '\n' { (here.line + 1, 1) } else { (here.line, here.column + 1) };
-        here = Location::new(line, column);
+    let Ok(tokens) = galoo_tokens::tokenize(text) else { return vec![text] };
+    let mut offsets = Offsets::new(text);
+    let mut start = 0;
+    let mut found = Vec::new();
+    for semicolon in tokens.iter().filter(|token| token.token == Token::SemiColon) {
+        let end = offsets.of(semicolon.span.start);
+        found.push(&text[start..end]);
+        start = end + 1;
     }
     found.push(&text[start..]);
     found.retain(|statement| !statement.trim().is_empty());

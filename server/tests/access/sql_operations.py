@@ -35,10 +35,10 @@ from world import (
 REPOSITORY = Path(__file__).parents[3]
 # The enums whose variants are the kinds of statement.
 ENUMS = {
-    "Kind": ("crates/sql/session/src/statement.rs", "Kind"),
-    "User": ("crates/sql/session/src/statement/users.rs", "UserChange"),
+    "Kind": ("crates/sql/session/src/parse.rs", "Kind"),
+    "User": ("crates/sql/session/src/parse/users.rs", "UserChange"),
     "Pipe": ("crates/sql/session/src/pipes.rs", "Action"),
-    "Write": ("crates/sql/session/src/write/syntax.rs", "Action"),
+    "Write": ("crates/sql/session/src/parse/write.rs", "Action"),
 }
 INSERT = "INSERT INTO events (player_id, event_type)"
 COUNT = "SELECT count(*) FROM events"

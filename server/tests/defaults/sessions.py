@@ -109,5 +109,56 @@ def nested_rows(binary):
         )
 
 
+def search_path(binary):
+    with shop(binary) as session:
+        session.check(
+            ("SET search_path = dev", "SET"),
+            # Neither statement may reach `public`.
+            ("CREATE TABLE made (id int)", "3F000"),
+            ("DROP TABLE IF EXISTS items", "DROP TABLE"),
+            ("CREATE SCHEMA dev", "CREATE SCHEMA"),
+            ("DELETE FROM items", "42P01"),
+            UNCHANGED,
+            ("INSERT INTO events (player_id, event_type) VALUES ('kim', 'login')", "INSERT 0 1"),
+            ("CREATE TABLE items AS SELECT id + 1 AS id, owner FROM items", "SELECT 1"),
+            ("UPDATE items SET owner = (SELECT max(id)::text FROM items)", "UPDATE 1"),
+            ("CREATE VIEW owned AS SELECT owner FROM items", "CREATE VIEW"),
+            ("SELECT items.id, owner FROM items", [(2, "2")]),
+            ("WITH items AS (SELECT 7 AS id) SELECT id FROM items", [(7,)]),
+            ("SELECT current_schema()", [("dev",)]),
+            ("SELECT count(*) FROM pg_class WHERE relname = 'items' AND pg_table_is_visible(oid)", [(1,)]),
+            ("PREPARE first AS SELECT id FROM items", "PREPARE"),
+            ("SET search_path = public, dev", "SET"),
+            ("EXECUTE first", [(1,)]),
+            ("SELECT owner FROM owned", [("2",)]),
+            ("DROP VIEW owned", "DROP VIEW"),
+            ("SET search_path = dev, public", "SET"),
+            BEGIN,
+            ("DROP TABLE items", "DROP TABLE"),
+            UNCHANGED,
+            ROLLBACK,
+            ("CREATE TEMP TABLE items AS SELECT 3 AS id", "SELECT 1"),
+            ("EXECUTE first", [(3,)]),
+            ("DROP TABLE items", "DROP TABLE"),
+            ("TRUNCATE items", "TRUNCATE TABLE"),
+            ("RESET search_path", "RESET"),
+            UNCHANGED,
+            ("SELECT count(*) FROM dev.items", [(0,)]),
+        )
+
+
+def clauses(binary):
+    """No clause of a write reaches another part of the query that the write stands for."""
+    with shop(binary) as session:
+        session.check(
+            ("DELETE FROM items USING events LIMIT 0", "42601"),
+            ("UPDATE items SET owner = 'kim' FROM events UNION SELECT 1, 'x'", "42601"),
+            UNCHANGED,
+            ("WITH a AS (SELECT 2 AS id) INSERT INTO items WITH b AS (SELECT id FROM a) SELECT id FROM b", "INSERT 0 1"),
+            ("SELECT id FROM items ORDER BY id", [(1,), (2,)]),
+            ('COPY (SELECT event_time AS "{}" FROM events) TO \'braces\' (PARTITION_BY "{}")', "COPY 1"),
+        )
+
+
 if __name__ == "__main__":
-    run_scenarios(rollbacks, guarantees, folded_names, nested_rows)
+    run_scenarios(rollbacks, guarantees, folded_names, nested_rows, search_path, clauses)

@@ -255,3 +255,13 @@ fn only_the_ascii_letters_of_a_name_are_folded() {
 fn rows_in_arrays_and_rows_have_the_notation_of_postgresql() {
     run("sessions", "nested_rows");
 }
+
+#[test]
+fn names_follow_the_search_path() {
+    run("sessions", "search_path");
+}
+
+#[test]
+fn a_clause_of_a_write_stays_a_clause() {
+    run("sessions", "clauses");
+}

@@ -18,9 +18,9 @@ use galoo_sql::{
     Columns, SqlError,
     access::{CallOutcome, record_call},
     activity::ConnectionSlot,
-    plan::{self, OutputNames, Parsed},
+    parse::{self, Kind, OutputNames, Parsed, Statement},
+    plan,
     session::{Identity, Outcome, REPORTED_ON_CHANGE, Session, SessionObjects, Settings},
-    statement::{self, Kind, RawStatement},
 };
 use pgwire::api::results::FieldInfo;
 use tokio::{
@@ -295,28 +295,34 @@ impl Connection {
     }
 
     async fn run_text(&mut self, sql: &str) -> Result<(), Failure> {
-        let pieces = statement::split(sql)?;
-        if pieces.is_empty() {
+        let statements = parse::statements(sql)?;
+        if statements.is_empty() {
             self.sender.outbox.empty_query();
             return Ok(());
         }
 
-        // Parse the queries first, so that a syntax error in one of them prevents the earlier statements too.
-        let statements = pieces.into_iter().map(classified).collect::<Result<Vec<_>, _>>()?;
+        // As in PostgreSQL, a syntax error in one statement prevents the earlier ones too.
+        for statement in &statements {
+            if let Kind::Refused(error) = &statement.kind
+                && error.code == sqlstate::SYNTAX_ERROR
+            {
+                return Err(error.clone().into());
+            }
+        }
+
         let last = statements.len() - 1;
-        for (index, (mut kind, mut text, mut parsed)) in statements.into_iter().enumerate() {
-            self.begin_execution(&kind, &text, false).await?;
-            if let Kind::Execute(execute) = &kind {
-                let expanded = Box::pin(self.expand(execute)).await?;
-                (kind, text, parsed) = classified(statement::single(&expanded)?)?;
-                self.session.note_statement(&kind);
+        for (index, mut statement) in statements.into_iter().enumerate() {
+            self.begin_execution(&statement, false).await?;
+            if let Kind::Execute(execute) = &statement.kind {
+                statement = Box::pin(self.expand(execute)).await?;
+                self.session.note_statement(&statement.kind);
             }
 
-            match (&kind, parsed) {
-                (_, Some(parsed)) => self.run_query(&parsed).await?,
-                (Kind::Declare(declare), _) => Box::pin(self.run_declare(declare, last == 0)).await?,
-                (Kind::Fetch(fetch), _) => Box::pin(self.run_fetch(fetch)).await?,
-                _ => match self.run_other(&kind, &text).await? {
+            match &statement.kind {
+                Kind::Query(parsed) => self.run_query(parsed).await?,
+                Kind::Declare(declare) => Box::pin(self.run_declare(declare, last == 0)).await?,
+                Kind::Fetch(fetch) => Box::pin(self.run_fetch(fetch)).await?,
+                _ => match self.run_other(&statement).await? {
                     CommandResult::Tag(tag) => {
                         // A commit that fails must replace the last statement's tag, and not follow it.
                         if index == last && !self.session.is_in_block() {
@@ -359,44 +365,39 @@ impl Connection {
 
     /// Records the statement in the activity registry and starts its timeout. Rejects it (25P02) if the transaction
     /// block has failed, unless it ends the block.
-    pub(super) fn begin_statement(&mut self, kind: &Kind, text: &str) -> Result<(), SqlError> {
+    pub(super) fn begin_statement(&mut self, statement: &Statement) -> Result<(), SqlError> {
         let (timeout, application) = {
             let settings = self.settings();
             (settings.statement_timeout(), settings.get("application_name").unwrap_or_default())
         };
-        self.slot.begin_statement(&kind.shown(text), application);
+        self.slot.begin_statement(&statement.shown(), application);
         self.link.begin_statement(timeout);
 
         // A statement that was parsed or bound before keeps its start time, so its latency includes those messages.
         self.end_executed_call();
         let began = self.call.as_ref().map_or_else(Instant::now, |call| call.began);
-        self.call = Some(Call { name: kind.call(), began, is_executed: false });
+        self.call = Some(Call { name: statement.kind.call(), began, is_executed: false });
 
-        self.session.check_block(kind)
+        self.session.check_block(&statement.kind)
     }
 
     /// Like [`Self::begin_statement`], and also authorizes the statement and applies the rate limits. A portal that
     /// `is_suspended` has been counted already.
-    pub(super) async fn begin_execution(
-        &mut self,
-        kind: &Kind,
-        text: &str,
-        is_suspended: bool,
-    ) -> Result<(), SqlError> {
-        self.begin_statement(kind, text)?;
+    pub(super) async fn begin_execution(&mut self, statement: &Statement, is_suspended: bool) -> Result<(), SqlError> {
+        self.begin_statement(statement)?;
         if is_suspended {
             return self.session.identity.access.resume().await;
         }
         if let Some(call) = &mut self.call {
             call.is_executed = true;
         }
-        self.session.admit(&self.shared.sql, kind).await
+        self.session.admit(&self.shared.sql, &statement.kind).await
     }
 
     /// Executes a statement that is not a query.
-    pub(super) async fn run_other(&mut self, kind: &Kind, text: &str) -> Result<CommandResult, Failure> {
+    pub(super) async fn run_other(&mut self, statement: &Statement) -> Result<CommandResult, Failure> {
         // The first three exchange messages with the client or use its prepared statements and cursors.
-        let tag = match kind {
+        let tag = match &statement.kind {
             Kind::Write(write) => self.run_write(write, None).await?,
             Kind::Prepare(prepare) => {
                 Box::pin(self.run_prepare(prepare)).await?;
@@ -406,21 +407,21 @@ impl Connection {
                 let rows = Box::pin(self.run_move(fetch)).await?;
                 format!("MOVE {rows}")
             }
-            _ => return self.run_utility(kind, text).await,
+            _ => return self.run_utility(statement).await,
         };
         Ok(CommandResult::Tag(tag))
     }
 
     /// Passes a utility statement to the session, and queues its warnings.
-    async fn run_utility(&mut self, kind: &Kind, text: &str) -> Result<CommandResult, Failure> {
-        let outcome = self.session.execute(&self.shared.sql, &mut self.objects, kind).await;
+    async fn run_utility(&mut self, statement: &Statement) -> Result<CommandResult, Failure> {
+        let outcome = self.session.execute(&self.shared.sql, &mut self.objects, &statement.kind).await;
         self.send_warnings();
 
         match outcome? {
             Outcome::Tag(tag) => Ok(CommandResult::Tag(tag)),
             Outcome::Show(batch) => Ok(CommandResult::Rows(Box::new(batch), "SHOW")),
             Outcome::Pending(pending) => {
-                let work = self.session.run_pending(&self.shared.sql, pending, kind, text);
+                let work = self.session.run_pending(&self.shared.sql, pending, statement);
                 let tag = self.link.guard(async { Ok(work.await?) }).await?;
                 Ok(CommandResult::Tag(tag))
             }
@@ -452,13 +453,6 @@ impl Connection {
     pub(super) fn settings(&self) -> MutexGuard<'_, Settings> {
         self.session.lock_settings()
     }
-}
-
-/// Returns a statement's kind and text, and its parsed form if it is a query.
-fn classified(piece: RawStatement) -> Result<(Kind, String, Option<Parsed>), SqlError> {
-    let kind = statement::classify(&piece);
-    let parsed = if kind == Kind::Query { Some(plan::parse(&piece)?) } else { None };
-    Ok((kind, piece.text, parsed))
 }
 
 /// Returns a query's command tag, which includes the row count for `SELECT` and `COPY`.

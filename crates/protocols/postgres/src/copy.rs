@@ -119,6 +119,12 @@ impl CopyEncoder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use galoo_sql::parse::{self, Kind};
+
+    fn options_of(sql: &str) -> Copy {
+        let Kind::Query(query) = parse::statement(sql).unwrap().kind else { panic!("{sql}") };
+        query.copy.clone().unwrap()
+    }
 
     /// Encodes cells as the values of a `DataRow`.
     fn values(cells: &[Option<&str>]) -> BytesMut {
@@ -131,7 +137,7 @@ mod tests {
     }
 
     fn written(sql: &str, cells: &[Option<&str>]) -> String {
-        let copy = CopyEncoder(Copy::parse(sql).unwrap().1);
+        let copy = CopyEncoder(options_of(sql));
         let mut out = BytesMut::new();
         copy.begin(["a", "b,c"].into_iter(), &mut out);
         copy.row(cells.len(), &values(cells), &mut out);
@@ -149,7 +155,7 @@ mod tests {
         assert_eq!(written(csv, &[Some("a,b"), None, Some("none"), Some("it's")]), "a,b;none;'none';'it''s'\n");
         // The form that psql generates for \copy.
         assert_eq!(written("COPY  ( SELECT 1 ) TO STDOUT csv header", &[Some("1")]), "a,\"b,c\"\n1\n");
-        let copy = CopyEncoder(Copy::parse("COPY t TO STDOUT (FORMAT binary)").unwrap().1);
+        let copy = CopyEncoder(options_of("COPY t TO STDOUT (FORMAT binary)"));
         let mut out = BytesMut::new();
         copy.row(1, &values(&[Some("x")]), &mut out);
         assert_eq!(&out[..], [0, 1, 0, 0, 0, 1, b'x']);

@@ -11,13 +11,13 @@ mod statements;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use datafusion::{common::ParamValues, sql::sqlparser::tokenizer::Token};
+use datafusion::common::ParamValues;
 use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     Columns, SqlError,
-    plan::{self, Parsed, Planned},
+    parse::{Declare, Kind, Parsed, Statement},
+    plan::{self, Planned},
     session::{no_statement, text_batch},
-    statement::{self, Declare, Kind},
 };
 use pgwire::api::results::FieldInfo;
 
@@ -31,25 +31,18 @@ use super::{
 
 /// A prepared statement.
 pub(super) struct Prepared {
-    body: PreparedKind,
+    /// Its query, if it is `DECLARE`.
+    statement: Statement,
     /// The cursor to open over the query, if the statement is `DECLARE`.
     declares: Option<Declare>,
     /// The parameter types that SQL's `PREPARE` declared.
     argument_types: Vec<String>,
     /// The parameter type OIDs that the client specified. 0 means unspecified.
     oids: Vec<u32>,
-    /// The highest `$n` in its text.
-    parameter_count: usize,
     /// The parameters and columns that `Describe` reported to the client. Later results must match them.
     described: Mutex<Option<(Vec<Parameter>, Columns)>>,
     /// The parameters of a write, once they have been inferred.
     write_parameters: OnceLock<Vec<Parameter>>,
-}
-
-enum PreparedKind {
-    Empty,
-    Other(Kind, String),
-    Query(Box<Parsed>),
 }
 
 /// A prepared statement with bound parameter values, ready to run or running.
@@ -71,55 +64,27 @@ impl Prepared {
     fn described(&self) -> Option<(Vec<Parameter>, Columns)> {
         self.described.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
-
-    fn text(&self) -> &str {
-        match &self.body {
-            PreparedKind::Empty => "",
-            PreparedKind::Other(_, text) => text,
-            PreparedKind::Query(parsed) => &parsed.text,
-        }
-    }
-
-    fn kind(&self) -> Kind {
-        match &self.body {
-            PreparedKind::Other(kind, _) => kind.clone(),
-            PreparedKind::Empty | PreparedKind::Query(_) => Kind::Query,
-        }
-    }
 }
 
 impl Connection {
-    /// Parses a statement, and checks that it can be stored under `name`.
-    fn prepare(&mut self, name: &str, sql: &str, mut oids: Vec<u32>) -> Result<Prepared, Failure> {
-        let mut pieces = statement::split(sql)?;
-        let piece = pieces.pop();
-        if !pieces.is_empty() {
-            return Err(SqlError::new(
-                sqlstate::SYNTAX_ERROR,
-                "cannot insert multiple commands into a prepared statement",
-            )
-            .into());
+    /// Prepares a statement, and checks that it can be stored under `name`.
+    fn prepare(&mut self, name: &str, mut statement: Statement, mut oids: Vec<u32>) -> Result<Prepared, Failure> {
+        self.begin_statement(&statement)?;
+        oids.resize(oids.len().max(statement.parameter_count), 0);
+
+        // `DECLARE` has the parameters and the plan of its query.
+        let mut declares = None;
+        if let Kind::Declare(declare) = &statement.kind {
+            declares = Some(declare.clone());
+            statement.kind = Kind::Query(declare.query.clone());
         }
-        let mut parameter_count = 0;
-        let body = match piece {
-            None => PreparedKind::Empty,
-            Some(piece) => {
-                let numbers = piece.tokens.iter().filter_map(|token| match token {
-                    Token::Placeholder(name) => name.strip_prefix('$')?.parse::<u16>().ok(),
-                    _ => None,
-                });
-                parameter_count = usize::from(numbers.max().unwrap_or(0));
-                oids.resize(oids.len().max(parameter_count), 0);
-                let kind = statement::classify(&piece);
-                self.begin_statement(&kind, &piece.text)?;
-                match kind {
-                    Kind::Query => {
-                        let parsed = params::declare(plan::parse(&piece)?, &oids);
-                        PreparedKind::Query(Box::new(if name.is_empty() { parsed } else { parsed.prepared() }))
-                    }
-                    kind => PreparedKind::Other(kind, piece.text),
-                }
+        statement.kind = match statement.kind {
+            Kind::Refused(error) => return Err(error.into()),
+            Kind::Query(parsed) => {
+                let parsed = params::declare(Arc::unwrap_or_clone(parsed), &oids);
+                Kind::Query(Arc::new(if name.is_empty() { parsed } else { parsed.prepared() }))
             }
+            other => other,
         };
 
         // The unnamed statement replaces its predecessor, so it cannot collide or accumulate.
@@ -142,11 +107,10 @@ impl Connection {
             }
         }
         Ok(Prepared {
-            body,
-            declares: None,
+            statement,
+            declares,
             argument_types: Vec::new(),
             oids,
-            parameter_count,
             described: Mutex::new(None),
             write_parameters: OnceLock::new(),
         })
@@ -155,7 +119,7 @@ impl Connection {
     pub(super) async fn bind(&mut self, bind: Bind) -> Result<(), Failure> {
         let prepared =
             self.objects.statements.get(&bind.statement).cloned().ok_or_else(|| no_statement(&bind.statement))?;
-        self.begin_statement(&prepared.kind(), prepared.text())?;
+        self.begin_statement(&prepared.statement)?;
         let prepared = self.expanded(prepared).await?;
 
         // Binding the unnamed portal replaces it.
@@ -184,13 +148,13 @@ impl Connection {
 
         // Plan only if the parameter types are unknown, and then reuse that plan for the execution.
         let mut planned = None;
-        let parameters = if prepared.parameter_count == 0 && prepared.oids.is_empty() {
+        let parameters = if prepared.statement.parameter_count == 0 && prepared.oids.is_empty() {
             Vec::new()
-        } else if params::are_named(&prepared.oids, prepared.parameter_count) {
+        } else if params::are_named(&prepared.oids, prepared.statement.parameter_count) {
             params::named(&prepared.oids)
         } else if let Some((parameters, _)) = prepared.described() {
             parameters
-        } else if let PreparedKind::Query(parsed) = &prepared.body {
+        } else if let Kind::Query(parsed) = &prepared.statement.kind {
             let fresh = self.plan(parsed, true).await?;
             let parameters = params::of_plan(&fresh.plan, &prepared.oids, &parsed.oid_lists)?;
             planned = Some(fresh);
@@ -204,7 +168,7 @@ impl Connection {
         if !parameters.is_empty() {
             portal.values = Some(values);
         }
-        if let (Some(planned), PreparedKind::Query(parsed)) = (planned, &prepared.body) {
+        if let (Some(planned), Kind::Query(parsed)) = (planned, &prepared.statement.kind) {
             portal.ready(planned, parsed)?;
         }
 
@@ -215,20 +179,10 @@ impl Connection {
 
     pub(super) async fn describe_statement(&mut self, name: &str) -> Result<(), Failure> {
         let prepared = self.objects.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
-        self.begin_statement(&prepared.kind(), prepared.text())?;
+        self.begin_statement(&prepared.statement)?;
         let prepared = self.expanded(prepared).await?;
-        match &prepared.body {
-            PreparedKind::Empty => {
-                self.sender.outbox.parameter_description(&[]);
-                self.sender.outbox.no_data();
-            }
-            PreparedKind::Other(kind, _) => {
-                let parameters = self.other_parameters(&prepared).await?;
-                let oids: Vec<u32> = parameters.iter().map(|parameter| parameter.kind.oid()).collect();
-                self.sender.outbox.parameter_description(&oids);
-                self.describe_other(kind, &[])?;
-            }
-            PreparedKind::Query(parsed) => {
+        match &prepared.statement.kind {
+            Kind::Query(parsed) => {
                 let planned = self.plan(parsed, false).await?;
                 let parameters = params::of_plan(&planned.plan, &prepared.oids, &parsed.oid_lists)?;
                 let columns = Columns::of_query(&planned.plan, parsed);
@@ -241,6 +195,12 @@ impl Connection {
                 }
                 *prepared.described.lock().unwrap_or_else(PoisonError::into_inner) = Some((parameters, columns));
             }
+            kind => {
+                let parameters = self.other_parameters(&prepared).await?;
+                let oids: Vec<u32> = parameters.iter().map(|parameter| parameter.kind.oid()).collect();
+                self.sender.outbox.parameter_description(&oids);
+                self.describe_other(kind, &[])?;
+            }
         }
         Ok(())
     }
@@ -248,11 +208,9 @@ impl Connection {
     pub(super) async fn describe_portal(&mut self, name: &str) -> Result<(), Failure> {
         let mut portal = self.objects.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let prepared = portal.prepared.clone();
-        self.begin_statement(&prepared.kind(), prepared.text())?;
-        match &prepared.body {
-            PreparedKind::Empty => self.sender.outbox.no_data(),
-            PreparedKind::Other(kind, _) => self.describe_other(kind, &portal.formats)?,
-            PreparedKind::Query(parsed) => {
+        self.begin_statement(&prepared.statement)?;
+        match &prepared.statement.kind {
+            Kind::Query(parsed) => {
                 if matches!(portal.state, State::Bound) {
                     let planned = self.plan(parsed, true).await?;
                     portal.ready(planned, parsed)?;
@@ -264,6 +222,7 @@ impl Connection {
                     State::Bound | State::Done => self.sender.outbox.no_data(),
                 }
             }
+            kind => self.describe_other(kind, &portal.formats)?,
         }
         self.objects.portals.insert(name.to_owned(), portal);
         Ok(())
@@ -271,8 +230,8 @@ impl Connection {
 
     /// Returns the parameters of a statement that is not a query. Only a write has any.
     async fn other_parameters(&mut self, prepared: &Prepared) -> Result<Vec<Parameter>, Failure> {
-        let PreparedKind::Other(Kind::Write(write), _) = &prepared.body else { return Ok(Vec::new()) };
-        if params::are_named(&prepared.oids, prepared.parameter_count) {
+        let Kind::Write(write) = &prepared.statement.kind else { return Ok(Vec::new()) };
+        if params::are_named(&prepared.oids, prepared.statement.parameter_count) {
             return Ok(params::named(&prepared.oids));
         }
         if let Some(parameters) = prepared.write_parameters.get() {
@@ -303,13 +262,14 @@ impl Connection {
         // Remove the portal while it runs: its own COMMIT may clear the map, and an error must close it.
         let mut portal = self.objects.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let prepared = portal.prepared.clone();
-        let kind = prepared.kind();
+        let kind = &prepared.statement.kind;
         let is_suspended = matches!(portal.state, State::Running(_));
-        self.begin_execution(&kind, prepared.text(), is_suspended).await?;
+        self.begin_execution(&prepared.statement, is_suspended).await?;
 
-        match &prepared.body {
-            PreparedKind::Empty => self.sender.outbox.empty_query(),
-            PreparedKind::Other(Kind::Write(write), _) => {
+        match &prepared.statement.kind {
+            _ if *kind == Statement::EMPTY.kind => self.sender.outbox.empty_query(),
+            Kind::Query(parsed) => self.execute_query(&mut portal, parsed, rows_max).await?,
+            Kind::Write(write) => {
                 if matches!(std::mem::replace(&mut portal.state, State::Done), State::Done) {
                     return Err(SqlError::new(
                         sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE,
@@ -320,7 +280,7 @@ impl Connection {
                 let tag = self.run_write(write, portal.values.as_ref()).await?;
                 self.sender.outbox.command_complete(&tag);
             }
-            PreparedKind::Other(kind, text) => match self.run_other(kind, text).await? {
+            _ => match self.run_other(&prepared.statement).await? {
                 CommandResult::Tag(tag) => self.sender.outbox.command_complete(&tag),
                 CommandResult::Rows(batch, tag) => {
                     let mut cursor = self.cursor_of(*batch, &portal.formats)?;
@@ -328,7 +288,6 @@ impl Connection {
                     self.sender.outbox.command_complete(tag);
                 }
             },
-            PreparedKind::Query(parsed) => self.execute_query(&mut portal, parsed, rows_max).await?,
         }
 
         // The end of a transaction closes all portals, including its own.

@@ -22,7 +22,7 @@ use galoo_pgtypes::{
 };
 use galoo_sql::{
     Columns, SqlError,
-    plan::{OutputNames, Parsed},
+    parse::{OutputNames, Parsed},
     write::decode_binary,
 };
 use pgwire::{

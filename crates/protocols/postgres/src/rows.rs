@@ -21,7 +21,7 @@ use datafusion::{
 };
 use futures::StreamExt;
 use galoo_pgtypes::{Zone, sqlstate};
-use galoo_sql::{Columns, SqlError, copy::Copy, plan::Parsed};
+use galoo_sql::{Columns, SqlError, copy::Copy, parse::Parsed};
 use pgwire::api::{
     Type,
     results::{FieldFormat, FieldInfo},
@@ -239,7 +239,7 @@ impl Cursor {
 #[cfg(test)]
 mod tests {
     use datafusion::arrow::datatypes::{Field, Schema, TimeUnit};
-    use galoo_sql::plan::OutputNames;
+    use galoo_sql::parse::OutputNames;
 
     use super::*;
 

@@ -195,7 +195,7 @@ mod tests {
         },
         datatypes::{Field, Schema},
     };
-    use galoo_sql::{Columns, plan::OutputNames};
+    use galoo_sql::{Columns, parse::OutputNames};
     use pgwire::api::results::DataRowEncoder;
 
     use super::*;

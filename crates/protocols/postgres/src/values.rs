@@ -170,7 +170,7 @@ mod tests {
         common::ScalarValue,
     };
     use galoo_pgtypes::arrow::{SCALE_KEY, TYPE_KEY};
-    use galoo_sql::{Columns, plan::OutputNames};
+    use galoo_sql::{Columns, parse::OutputNames};
 
     use super::*;
     use crate::rows::Describe;

@@ -8,8 +8,9 @@ use datafusion::common::ParamValues;
 use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     SqlError,
-    plan::{self, Parsed, Planned},
-    write::{self, Write},
+    parse::{Parsed, Write},
+    plan::{self, Planned},
+    write::{self},
 };
 
 use super::{

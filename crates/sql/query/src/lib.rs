@@ -55,7 +55,11 @@ use self::{
 };
 pub use self::{
     analytics::{assumed_types, metrics, omissions, type_warnings},
-    dialect::{semantics, syntax::spelled, visit},
+    dialect::{
+        semantics,
+        syntax::{spelled, text_of},
+        visit,
+    },
     limits::{interrupt, read_ahead},
     optimizer::pass_through,
     tables::{ddl::Ddl, entity_kinds, large_table, rollup, schemas, views},

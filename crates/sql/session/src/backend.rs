@@ -42,8 +42,8 @@ pub(crate) use self::{
 use crate::{
     SqlError,
     access::Access,
+    parse::UserChange,
     pipes::PipeChange,
-    statement::UserChange,
     transaction::TransactionSnapshot,
     write::{VisibleTables, WriteBackend},
 };

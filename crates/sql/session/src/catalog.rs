@@ -30,7 +30,6 @@ use datafusion::{
     catalog::{CatalogProvider, SchemaProvider},
     datasource::TableType,
     prelude::SessionContext,
-    sql::sqlparser::tokenizer::Token,
 };
 use datafusion_pg_catalog::pg_catalog::{
     PgCatalogStaticTables,
@@ -77,72 +76,6 @@ pub(crate) struct Catalogs {
     index_oids: Mutex<IndexOids>,
 }
 
-/// Identifiers that mark a statement as using the catalog, in addition to those that start with `pg_`.
-const CATALOG_WORDS: &[&str] = &[
-    "col_description",
-    "current_catalog",
-    "current_database",
-    "current_role",
-    "current_schema",
-    "current_schemas",
-    "current_setting",
-    "current_user",
-    "format_type",
-    "getdatabaseencoding",
-    "has_any_column_privilege",
-    "has_column_privilege",
-    "has_database_privilege",
-    "has_function_privilege",
-    "has_schema_privilege",
-    "has_sequence_privilege",
-    "has_table_privilege",
-    "inet_client_addr",
-    "inet_server_addr",
-    "inet_server_port",
-    "information_schema",
-    "obj_description",
-    "regclass",
-    "regnamespace",
-    "regproc",
-    "regprocedure",
-    "regrole",
-    "regtype",
-    "session_user",
-    "set_config",
-    "shobj_description",
-    "to_regclass",
-    "to_regtype",
-    "txid_current",
-    "version",
-];
-
-/// Whether a statement's tokens refer to a catalog table, function or type.
-pub(crate) fn is_named_in(tokens: &[Token]) -> bool {
-    tokens.iter().enumerate().any(|(index, token)| match token {
-        Token::Word(word) => {
-            let name = word.value.to_ascii_lowercase();
-            (name.starts_with("pg_") && name != "pg_input_is_valid")
-                || CATALOG_WORDS.contains(&name.as_str())
-                // `user` directly after SELECT is a function. After a `.` or in quotes, it is a column.
-                || (name == "user"
-                    && word.quote_style.is_none()
-                    && index > 0
-                    && matches!(tokens.get(index - 1), Some(Token::Word(before)) if before.value.eq_ignore_ascii_case("select")))
-        }
-        _ => false,
-    })
-}
-
-/// Whether a statement casts a name to an OID, which only the rewritten form supports.
-pub(crate) fn casts_to_oid(tokens: &[Token]) -> bool {
-    let kinds =
-        ["to_regclass", "to_regtype", "regclass", "regnamespace", "regproc", "regprocedure", "regrole", "regtype"];
-    tokens.iter().any(|token| match token {
-        Token::Word(word) => kinds.iter().any(|kind| word.value.eq_ignore_ascii_case(kind)),
-        _ => false,
-    })
-}
-
 impl Catalogs {
     /// Returns the context with the catalog, its functions and its types added.
     pub(crate) async fn install(
@@ -160,9 +93,12 @@ impl Catalogs {
         let (own, listed) = list(&inner, has_zoned_times).await?;
         let tables = self.database(database)?.tables(identity.access.visible_games(shared.backend.games()), &own);
         let declared = shared.backend.node().map(|node| Declared::read(node, database)).unwrap_or_default();
-        let objects = Arc::new(Objects::read(database, tables.as_ref(), listed, declared, &self.index_oids).await?);
-        object_functions::register(&context, &objects);
+        let objects = Objects::read(database, tables.as_ref(), listed, declared, &self.index_oids).await?;
         let definitions = view_definitions::definitions_of(&context);
+        let search_path = settings.lock().unwrap_or_else(PoisonError::into_inner).search_path(&identity.user);
+        let schemas = search_path.existing(&definitions.namespace.schemas);
+        let objects = Arc::new(objects.with_search_path(&schemas));
+        object_functions::register(&context, &objects);
         let tables = Arc::new(view_definitions::Described::new(tables, &definitions, &own, &objects.oids()));
         tables.register_functions(&context);
         let information = Arc::new(InformationSchema::new(database, own, definitions));
@@ -181,7 +117,7 @@ impl Catalogs {
         // DataFusion's own information_schema would shadow the one of the catalog.
         context.state_ref().write().config_mut().options_mut().catalog.information_schema = false;
         context.register_catalog(database, catalog);
-        functions::register(&context, identity, settings, &shared.activity);
+        functions::register(&context, identity, settings, &shared.activity, &schemas);
         context.register_udtf("pg_get_keywords", static_tables()?.pg_get_keywords.clone());
         CoerceIntArgsToBigInt::widen(&context);
         Ok(context)
@@ -300,22 +236,5 @@ impl CatalogProvider for LayeredCatalog {
             }
             name => self.inner.schema(name),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::statement::split;
-
-    #[test]
-    fn only_catalog_statements_need_the_catalog() {
-        let named = |sql: &str| is_named_in(&split(sql).unwrap()[0].tokens);
-        assert!(named("select * from pg_catalog.pg_class"));
-        assert!(named("SELECT VERSION()"));
-        assert!(named("select user"));
-        assert!(named("select 'events'::regclass"));
-        assert!(!named("select t.user from events t where event_type = 'pg_class'"));
-        assert!(!named("select count(*) from events"));
     }
 }

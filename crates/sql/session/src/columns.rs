@@ -27,7 +27,7 @@ use pgwire::api::Type as WireType;
 
 use crate::{
     SqlError,
-    plan::{OutputNames, Parsed},
+    parse::{OutputNames, Parsed},
 };
 
 /// The type of a `numeric` without a declared precision outside the Postgres protocol. Few readers support 76 digits.

@@ -100,12 +100,13 @@ const ZERO: &[&str] = &[
     "pg_total_relation_size",
 ];
 
-/// Registers the functions in a context. Takes tens of microseconds.
+/// Registers the functions in a context. `schemas` are those of `search_path` that exist. Takes tens of microseconds.
 pub(crate) fn register(
     context: &SessionContext,
     identity: &Identity,
     settings: &Arc<Mutex<Settings>>,
     activity: &Arc<Activity>,
+    schemas: &[String],
 ) {
     for function in [
         pg::create_current_schemas_udf(),
@@ -124,7 +125,7 @@ pub(crate) fn register(
     let mut constants = vec![
         ("version", text(VERSION_TEXT)),
         ("current_database", text(&identity.database)),
-        ("current_schema", text(PUBLIC)),
+        ("current_schema", ScalarValue::Utf8(schemas.first().cloned())),
         ("session_user", text(&identity.user)),
         ("current_user", text(&identity.user)),
         ("current_role", text(&identity.user)),
@@ -136,6 +137,10 @@ pub(crate) fn register(
         ("txid_current", ScalarValue::Int64(Some(1))),
         ("getdatabaseencoding", text("UTF8")),
     ];
+    if schemas != [PUBLIC] {
+        let names: Vec<ScalarValue> = schemas.iter().map(|schema| text(schema)).collect();
+        constants.push(("current_schemas", ScalarValue::List(ScalarValue::new_list_nullable(&names, &DataType::Utf8))));
+    }
     constants.extend(TRUE.iter().map(|name| (*name, ScalarValue::Boolean(Some(true)))));
     constants.extend(FALSE.iter().map(|name| (*name, ScalarValue::Boolean(Some(false)))));
     constants.extend(NULL_TEXT.iter().map(|name| (*name, ScalarValue::Utf8(None))));

@@ -1,7 +1,5 @@
 //! The statements about a game's event types, ingest rules, ingest settings and quarantine.
 
-mod syntax;
-
 use galoo_node::NodeError;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::meta::{EventType, IngestPolicy, IngestRule, IngestSettings, ViolationAction};
@@ -10,10 +8,10 @@ use crate::{Shared, SqlError, backend::sql_error, session::Identity};
 
 /// A parsed statement about a game's ingest policy or quarantine.
 #[derive(Clone, Debug, PartialEq)]
-pub struct IngestChange(Action);
+pub struct IngestChange(pub(crate) Action);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Action {
+pub(crate) enum Action {
     CreateType(EventType, IfExists),
     CreateRule(IngestRule, IfExists),
     DropType {
@@ -32,7 +30,7 @@ enum Action {
 
 /// The behaviour of `CREATE` if the name is in use.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum IfExists {
+pub(crate) enum IfExists {
     Fail,
     Keep,
     Replace,
@@ -40,7 +38,7 @@ enum IfExists {
 
 /// One assignment of `ALTER INGEST`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Setting {
+pub(crate) enum Setting {
     OnViolation(ViolationAction),
     OnUnknownType(ViolationAction),
     OnBadTime(ViolationAction),

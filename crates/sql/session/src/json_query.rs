@@ -8,7 +8,6 @@ pub(crate) mod rows;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use datafusion::sql::sqlparser::tokenizer::Token;
 use futures::StreamExt;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::value::Value;
@@ -19,9 +18,9 @@ use crate::{
     Columns, QueryCaller, Shared, SqlError,
     access::{Access, run_command},
     cancel::{canceled, until},
+    parse::{self, Kind, Parsed, Statement},
     plan,
     session::{Identity, MAX_STALENESS, Scope, Settings},
-    statement::{self, Kind, RawStatement},
     write::Writer,
 };
 
@@ -78,13 +77,16 @@ impl JsonQueries {
             ));
         }
 
-        let piece = statement::single(&request.text)?;
-        check_parameter_count(&piece, request.parameters.len())?;
-        let kind = statement::classify(&piece);
+        let statement = parse::statement(&request.text)?;
+        let (kind, needed, given) = (&statement.kind, statement.parameter_count, request.parameters.len());
+        if needed != given {
+            let message = format!("the statement has {needed} parameters, but {given} were given");
+            return Err(SqlError::new(sqlstate::UNDEFINED_PARAMETER, message));
+        }
 
         let (slot, mut cancels) =
             shared.activity.register(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
-        slot.begin_statement(&kind.shown(&piece.text), "http".to_owned());
+        slot.begin_statement(&statement.shown(), "http".to_owned());
         let identity = Identity {
             user: caller.user.clone(),
             database: caller.game.clone(),
@@ -96,12 +98,12 @@ impl JsonQueries {
         let mut settings = Settings::of_stored_sql(!request.has_plain_times);
         settings.set(Scope::Session, "statement_timeout", &timeout.as_millis().to_string())?;
         settings.set(Scope::Session, MAX_STALENESS, &request.max_staleness_ms.to_string())?;
-        settings.note_statement(&kind);
+        settings.note_statement(kind);
         let settings = Arc::new(Mutex::new(settings));
         let session = Writer { shared, identity: &identity, settings: &settings };
 
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
-        let work = Box::pin(execute(session, &kind, &piece, &request.parameters));
+        let work = Box::pin(execute(session, &statement, &request.parameters));
         let interrupted = async {
             tokio::select! {
                 error = interrupted => error,
@@ -137,26 +139,12 @@ impl JsonQueries {
     }
 }
 
-fn check_parameter_count(piece: &RawStatement, given: usize) -> Result<(), SqlError> {
-    let numbers = piece.tokens.iter().filter_map(|token| match token {
-        Token::Placeholder(name) => name.strip_prefix('$')?.parse::<usize>().ok(),
-        _ => None,
-    });
-    match numbers.max().unwrap_or(0) {
-        needed if needed == given => Ok(()),
-        needed => Err(SqlError::new(
-            sqlstate::UNDEFINED_PARAMETER,
-            format!("the statement has {needed} parameters, but {given} were given"),
-        )),
-    }
-}
-
 /// Runs a statement up to its commit.
-async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values: &[Value]) -> Result<String, SqlError> {
+async fn execute(session: Writer<'_>, statement: &Statement, values: &[Value]) -> Result<String, SqlError> {
     let Writer { shared, identity, settings } = session;
-    Access::admit(shared, identity, kind).await?;
-    match kind {
-        Kind::Query => return Box::pin(query(session, piece, values)).await,
+    Access::admit(shared, identity, &statement.kind).await?;
+    match &statement.kind {
+        Kind::Query(parsed) => return Box::pin(query(session, parsed, values)).await,
         Kind::Write(write) if !write.is_copy() => {
             // Without the types of its other parameters the statement may have no plan. Running it reports real errors.
             let plan = if parameters::need_inference(values) { session.describe(write).await.ok() } else { None };
@@ -165,7 +153,7 @@ async fn execute(session: Writer<'_>, kind: &Kind, piece: &RawStatement, values:
             session.run(write, values.as_ref()).await?;
         }
         Kind::Define(_) | Kind::User(_) | Kind::Pipe(_) | Kind::Ingest(_) | Kind::Export(_) => {
-            run_command(shared, identity, settings, kind, &piece.text).await?;
+            run_command(shared, identity, settings, statement).await?;
         }
         Kind::Refused(error) => return Err(error.clone()),
         _ => return Err(needs_session()),
@@ -179,9 +167,9 @@ fn needs_session() -> SqlError {
     SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message)
 }
 
-async fn query(session: Writer<'_>, piece: &RawStatement, values: &[Value]) -> Result<String, SqlError> {
+async fn query(session: Writer<'_>, parsed: &Parsed, values: &[Value]) -> Result<String, SqlError> {
     let Writer { shared, identity, settings } = session;
-    let parsed = plan::parse(piece)?.with_parameter_types(values.iter().map(parameters::declared_type).collect());
+    let parsed = parsed.clone().with_parameter_types(values.iter().map(parameters::declared_type).collect());
     if parsed.copy.is_some() {
         return Err(needs_session());
     }

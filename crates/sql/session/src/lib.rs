@@ -5,14 +5,15 @@
 //! code.
 //!
 //! A protocol without connection state calls [`Queries`]. A protocol with sessions uses the steps directly:
-//! [`statement::split`], [`statement::classify`], [`plan::parse`], [`plan::plan`] and [`plan::execute`].
+//! [`parse::statements`], [`plan::plan`] and [`plan::execute`].
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`statement`] | splitting text into statements and classifying them; user management statements |
+//! | [`parse`] | text to statements |
+//! | `search_path`, `trees` | the schemas of unqualified names; the queries that writes and exports stand for |
 //! | [`session`] | settings and transaction state of one connection; utility statements |
 //! | [`transaction`] | isolation levels and the snapshot of a transaction |
-//! | [`plan`] | parsing, rewriting, planning and execution; plan caching and coalescing of identical queries |
+//! | [`plan`] | planning and execution; plan caching and coalescing of identical queries |
 //! | [`copy`] | `COPY` options and exports to files |
 //! | [`mod@write`] | `INSERT`, `COPY FROM`, temporary tables and lookup tables |
 //! | `definitions` | views, schemas and comments, and a transaction's edits to them |
@@ -46,14 +47,16 @@ mod error;
 mod functions;
 pub mod ingest;
 mod json_query;
+pub mod parse;
 pub mod pipes;
 pub mod plan;
 mod queries;
 mod scalars;
+mod search_path;
 pub mod session;
 mod shared;
-pub mod statement;
 pub mod transaction;
+mod trees;
 pub mod write;
 
 pub use galoo_pgtypes::sqlstate;
@@ -70,7 +73,7 @@ pub use crate::{
     error::SqlError,
     functions::to_char::to_char,
     json_query::{JsonQueries, JsonStatement},
-    plan::plain_form,
+    parse::plain_form,
     queries::{Queries, QueryCaller, QueryDescription, TableInfo},
     shared::Shared,
     write::run_jobs,

@@ -5,21 +5,18 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `syntax`, `options` | parsing |
 //! | `filter` | a sink's `WHERE` clause as an event filter |
-//! | `schedule` | the clauses and the statements of a schedule |
+//! | `schedule` | the checks of a new schedule |
 
 pub(crate) mod filter;
-pub(crate) mod options;
-pub(crate) mod schedule;
-pub(crate) mod syntax;
+mod schedule;
 
 use std::{
     fmt,
     sync::{Arc, Mutex},
 };
 
-use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan, sql::sqlparser::tokenizer::Token};
+use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{Alert, PipeKind, TopicSettings, pipe::Definition};
 use galoo_query::assumed_types::Purpose;
@@ -29,9 +26,9 @@ use crate::{
     access::Permission,
     backend::is_of_game,
     catalog::PUBLIC,
+    parse::{self, options},
     plan,
     session::{Identity, Settings},
-    statement::{self, Kind},
 };
 
 /// A parsed statement about a topic or a pipe. Its `Display` and `Debug` output omit the definition.
@@ -121,17 +118,7 @@ impl PipeChange {
 /// warning for each of its properties that no event has yet. Also checks the columns that its templates name.
 async fn check_alert_query(shared: &Shared, identity: &Identity, alert: &Alert) -> Result<Vec<String>, SqlError> {
     let not_a_query = || SqlError::new(sqlstate::SYNTAX_ERROR, "the condition of an alert must be one SELECT query");
-    let piece = statement::single(&alert.query)?;
-    if piece.tokens.iter().any(|token| matches!(token, Token::Placeholder(name) if name.starts_with('$'))) {
-        return Err(SqlError::new(sqlstate::UNDEFINED_PARAMETER, "the query of an alert cannot have parameters"));
-    }
-    if statement::classify(&piece) != Kind::Query {
-        return Err(not_a_query());
-    }
-    let parsed = plan::parse(&piece)?.of_alert(Purpose::NewQuery);
-    if parsed.tag != "SELECT" {
-        return Err(not_a_query());
-    }
+    let parsed = parse::select(&alert.query, not_a_query)?.of_alert(Purpose::NewQuery);
     let settings = Arc::new(Mutex::new(Settings::default()));
     let planned = plan::plan(shared, identity, &settings, &parsed, false).await?;
     // An alert runs without a client, so nothing would filter the rows of these tables.

@@ -1,10 +1,7 @@
-//! The path of a query through DataFusion: [`parse`], [`plan`] and [`execute`].
+//! The path of a query through DataFusion: [`plan`] and [`execute`].
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `parser` | parsing, and the rejection of writes |
-//! | `compatibility`, `rewrite` | rewrites of catalog queries: those of `datafusion-pg-catalog`; Galoo's own |
-//! | `names` | the names of result columns |
 //! | `planner` | authorization, the read snapshot and the logical plan |
 //! | `single_player` | detection of queries that read one player |
 //! | `cache` | the plan cache of a prepared statement |
@@ -15,24 +12,17 @@
 
 mod cache;
 pub(crate) mod coalesce;
-mod compatibility;
 mod cooperative;
 mod executor;
-mod names;
-mod parser;
 mod planner;
 mod retry;
-mod rewrite;
 mod single_player;
 mod warnings;
 
-pub(crate) use self::parser::{statements_in, time_of};
+pub(crate) use self::cache::PlanCache;
 pub use self::{
     executor::execute,
-    names::OutputNames,
-    parser::{Parsed, parse},
     planner::{Planned, plan},
-    rewrite::plain_form,
 };
 
 /// The schema of the system tables.
@@ -53,7 +43,7 @@ mod tests {
     use futures::TryStreamExt;
 
     use super::*;
-    use crate::{PgLimits, SessionRequest, Shared, SqlBackend, SqlError, access::Access, session::Identity, statement};
+    use crate::{PgLimits, SessionRequest, Shared, SqlBackend, SqlError, access::Access, parse, session::Identity};
 
     /// A backend without games.
     struct NoGames;
@@ -79,7 +69,7 @@ mod tests {
             pid: 1,
             access: Access::unchecked(),
         };
-        let parsed = parse(&statement::single(sql)?)?;
+        let parsed = parse::select(sql, || parse::syntax_error("expected a query"))?;
         let planned = plan(&shared, &identity, &Arc::default(), &parsed, true).await?;
         let batches: Vec<RecordBatch> = execute(&shared, planned).await?.try_collect().await?;
         let options = FormatOptions::default().with_null("null");

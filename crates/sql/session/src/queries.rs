@@ -28,9 +28,9 @@ use crate::{
     cancel::{canceled, until},
     columns::zoned_type,
     columns::{Columns, conform, portable_type},
-    plan::{self, Parsed, Planned},
+    parse::{self, Kind, Parsed},
+    plan::{self, Planned},
     session::Identity,
-    statement::{self, Kind},
 };
 
 /// Runs SQL for clients that do not use the Postgres protocol.
@@ -135,13 +135,12 @@ impl Queries {
         values: Option<&ParamValues>,
     ) -> Result<QueryDescription, SqlError> {
         caller.access.connect(&caller.game).await?;
-        let piece = statement::single(sql)?;
         let none = Arc::new(Schema::empty());
-        if statement::classify(&piece) != Kind::Query {
-            return Ok(QueryDescription { columns: none.clone(), parameters: none });
-        }
-
-        let parsed = plan::parse(&piece)?.with_parameter_types(types_of(values));
+        let parsed = match parse::statement(sql)?.kind {
+            Kind::Query(parsed) => Arc::unwrap_or_clone(parsed).with_parameter_types(types_of(values)),
+            Kind::Refused(error) => return Err(error),
+            _ => return Ok(QueryDescription { columns: none.clone(), parameters: none }),
+        };
         let planned = self.plan(caller, &parsed, false).await?;
         // The caller encodes the schemas recursively, possibly on a thread with a small stack.
         galoo_query::limits::check_plan(&planned.plan)?;
@@ -176,31 +175,30 @@ impl Queries {
         values: Option<ParamValues>,
     ) -> Result<SendableRecordBatchStream, SqlError> {
         caller.access.connect(&caller.game).await?;
-        let piece = statement::single(sql)?;
-        let kind = statement::classify(&piece);
+        let statement = parse::statement(sql)?;
 
         // Register the statement, so that it appears in the activity views and can be cancelled.
         let (slot, mut cancels) =
             self.0.activity.register(&caller.access.principal(), &caller.user, &caller.game, caller.addr);
-        slot.begin_statement(&kind.shown(&piece.text), String::new());
+        slot.begin_statement(&statement.shown(), String::new());
         cancels.mark_unchanged();
         let timeout = self.0.limits.statement_timeout;
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let mut running = RunningQuery { _slot: slot, cancels, deadline, rows_left: self.0.limits.rows_max };
         let identity = running.guard(self.identity(caller)).await?;
-        running.guard(Access::admit(&self.0, &identity, &kind)).await?;
+        running.guard(Access::admit(&self.0, &identity, &statement.kind)).await?;
 
-        match kind {
-            Kind::Query => {}
+        let parsed = match statement.kind {
+            Kind::Query(parsed) => Arc::unwrap_or_clone(parsed).with_parameter_types(types_of(values.as_ref())),
             Kind::Refused(error) => return Err(error),
             Kind::Write(_) => {
                 return Err(SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "writes require the Postgres protocol"));
             }
             Kind::User(_) | Kind::Pipe(_) | Kind::Ingest(_) | Kind::Define(_) | Kind::Export(_) => {
-                if matches!(kind, Kind::Pipe(_) | Kind::Ingest(_) | Kind::Export(_)) {
+                if matches!(statement.kind, Kind::Pipe(_) | Kind::Ingest(_) | Kind::Export(_)) {
                     check_game(&identity)?;
                 }
-                running.guard(run_command(&self.0, &identity, &Arc::default(), &kind, &piece.text)).await?;
+                running.guard(run_command(&self.0, &identity, &Arc::default(), &statement)).await?;
                 return Ok(empty_result());
             }
             // Without a session, no snapshot can be held across statements.
@@ -222,9 +220,7 @@ impl Queries {
                 let message = "session settings, PREPARE and cursors require the Postgres protocol";
                 return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
             }
-        }
-
-        let parsed = plan::parse(&piece)?.with_parameter_types(types_of(values.as_ref()));
+        };
         if parsed.copy.is_some() {
             return Err(SqlError::new(
                 sqlstate::FEATURE_NOT_SUPPORTED,

@@ -13,7 +13,7 @@
 //! * `galoo.rewrite` enables the rollup rewrite.
 //! * `galoo.max_staleness` lets queries reuse a recent snapshot.
 //! * `TimeZone` is the zone in which `timestamptz` values are read and shown.
-//! * `search_path` does not resolve names. It warns, and refuses a change that PostgreSQL would make to another table.
+//! * `search_path` has the schemas of names without one.
 //! * `client_encoding` must be UTF8, and `standard_conforming_strings` must be on.
 //!
 //! A setting that would change results but has one supported value, such as `DateStyle`, refuses any other.
@@ -32,7 +32,6 @@ use std::{
 use galoo_node::Staleness;
 use galoo_pgtypes::{Zone, sqlstate};
 use galoo_proto::limits::STALENESS_MS_MAX;
-use galoo_query::schemas::is_user_schema;
 
 use self::builtins::{BUILTIN_SETTINGS, BuiltinSetting, Kind, builtin};
 pub use self::{
@@ -42,8 +41,8 @@ pub use self::{
 use crate::{
     SqlError,
     access::Access,
-    catalog::PUBLIC,
-    statement::Modes,
+    parse::Modes,
+    search_path::SearchPath,
     transaction::{Isolation, Transaction, TransactionSnapshot},
     write::{SessionWrites, read_only_transaction},
 };
@@ -263,11 +262,7 @@ impl Settings {
     pub fn take_warnings(&mut self) -> Vec<SqlError> {
         let warning = |setting: &BuiltinSetting| {
             let BuiltinSetting { name, value, .. } = setting;
-            let message = match *name {
-                SEARCH_PATH => "a name without a schema means public, whatever search_path is".to_owned(),
-                _ => format!("{name} remains \"{value}\": galoo supports no other value"),
-            };
-            SqlError::new(sqlstate::WARNING, message)
+            SqlError::new(sqlstate::WARNING, format!("{name} remains \"{value}\": galoo supports no other value"))
         };
         std::mem::take(&mut self.ignored).into_iter().filter_map(builtin).map(warning).collect()
     }
@@ -385,8 +380,8 @@ impl Settings {
     }
 
     /// Records that a statement is about to run, so that later queries see its changes.
-    pub(crate) fn note_statement(&mut self, kind: &crate::statement::Kind) {
-        self.has_written |= kind.is_ddl() || matches!(kind, crate::statement::Kind::Write(_));
+    pub(crate) fn note_statement(&mut self, kind: &crate::parse::Kind) {
+        self.has_written |= kind.is_ddl() || matches!(kind, crate::parse::Kind::Write(_));
     }
 
     /// Returns the conditions under which the next query accepts an earlier snapshot. A write never does.
@@ -428,9 +423,10 @@ impl Settings {
         &mut self.writes
     }
 
-    /// Returns the users' schemas that precede `public` in `search_path`.
-    pub(crate) fn preferred_schemas(&self) -> Vec<String> {
-        preferred_schemas(&self.get(SEARCH_PATH).unwrap_or_default())
+    /// Returns `search_path` for the session of `user`.
+    pub(crate) fn search_path(&self, user: &str) -> SearchPath {
+        let setting = [&self.local, &self.session, &self.startup].into_iter().find_map(|level| level.get(SEARCH_PATH));
+        setting.map_or_else(SearchPath::default, |setting| SearchPath::parse(setting, user))
     }
 
     /// Whether the rollup rewrite is enabled.
@@ -496,9 +492,6 @@ impl Settings {
                 return Err(invalid().with_hint("valid values are on and off"));
             }
             Some(builtin) if builtin.name == "TimeZone" => return Ok(Zone::for_session(value)?.name().to_owned()),
-            Some(builtin) if builtin.name == SEARCH_PATH && !preferred_schemas(value).is_empty() => {
-                self.ignored.insert(SEARCH_PATH);
-            }
             Some(builtin) if builtin.kind == Kind::Pinned => {
                 if !means(value, builtin) {
                     if builtin.name != "IntervalStyle" {
@@ -516,11 +509,6 @@ impl Settings {
         }
         Ok(value.to_owned())
     }
-}
-
-fn preferred_schemas(search_path: &str) -> Vec<String> {
-    let names = search_path.split(',').map(|name| name.trim().trim_matches('"')).take_while(|name| *name != PUBLIC);
-    names.filter(|name| *name != "$user" && is_user_schema(name)).map(str::to_owned).collect()
 }
 
 /// Whether `value` is a spelling of a setting's default.
@@ -622,8 +610,6 @@ mod tests {
             ("datestyle", "iso", "ISO, MDY", 0),
             ("intervalstyle", "iso_8601", "postgres", 1),
             ("array_nulls", "true", "on", 0),
-            ("search_path", "\"$user\", pg_catalog, public, dev", "\"$user\", pg_catalog, public, dev", 0),
-            ("search_path", "dev, public", "dev, public", 1),
         ] {
             settings.set(Scope::Session, name, value).unwrap();
             assert_eq!((settings.show(name).unwrap().as_str(), settings.take_warnings().len()), (real, warnings));

@@ -10,7 +10,6 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `tokens`, `syntax`, `create` | parsing |
 //! | `definition`, `table` | columns, constraints and rows of a table; its stored form |
 //! | `convert`, `events` | assignment casts; rows as events |
 //! | `state`, `memory` | uncommitted writes, temporary tables and savepoints; their memory limit |
@@ -25,14 +24,12 @@
 //! | `copy_in`, `records`, `binary` | `COPY FROM STDIN` and its formats |
 
 mod binary;
-mod constants;
-mod convert;
+pub(crate) mod convert;
 mod copy_guards;
 mod copy_in;
 mod correct;
-mod create;
 mod define;
-mod definition;
+pub(crate) mod definition;
 mod events;
 mod indexes;
 mod insert;
@@ -47,9 +44,7 @@ mod relations;
 mod replacement;
 mod run;
 mod state;
-mod syntax;
-mod table;
-pub(crate) mod tokens;
+pub(crate) mod table;
 mod visible;
 
 use std::{
@@ -72,15 +67,15 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::indexes::property_index_name;
 pub(crate) use self::memory::limit_memory;
 pub(crate) use self::visible::Lookups;
-pub use self::{copy_in::CopyIn, jobs::run_jobs, state::SessionWrites, syntax::Write, visible::VisibleTables};
+pub use self::{copy_in::CopyIn, jobs::run_jobs, state::SessionWrites, visible::VisibleTables};
 use self::{
     run::Run,
     state::{Logged, State},
-    syntax::Action,
 };
 use crate::{
     Shared, SnapshotScope, SqlError,
     access::{self, DENIED, Permission},
+    parse::{Write, unsupported, write::Action},
     session::{Identity, Settings},
 };
 
@@ -141,10 +136,6 @@ pub struct Writer<'a> {
     pub settings: &'a Arc<Mutex<Settings>>,
 }
 
-fn unsupported(command: &str) -> SqlError {
-    SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, format!("{command} is not supported by galoo"))
-}
-
 /// Returns the error (25006) for a statement that a read-only transaction rejects.
 pub fn read_only_transaction(command: &str) -> SqlError {
     SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, format!("cannot execute {command} in a read-only transaction"))
@@ -160,7 +151,7 @@ pub fn uncommitted_events() -> SqlError {
 }
 
 impl<'a> Writer<'a> {
-    fn settings(&self) -> MutexGuard<'a, Settings> {
+    pub(crate) fn settings(&self) -> MutexGuard<'a, Settings> {
         self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -207,7 +198,8 @@ impl<'a> Writer<'a> {
     /// Returns a plan that contains the statement's parameters, from which their types are inferred. It cannot be
     /// executed.
     pub async fn describe(self, write: &Write) -> Result<LogicalPlan, SqlError> {
-        let plan = Run::new(self, &write.with, None)?.describe(&write.action).boxed().await;
+        let write = self.resolve_write(write).await?;
+        let plan = Run::new(self, write.with.as_ref(), None)?.describe(&write.action).boxed().await;
         self.state(State::release_unchanged);
         plan
     }
@@ -222,9 +214,13 @@ impl<'a> Writer<'a> {
         let reads_setting =
             matches!(write.action, Action::Create(_)) && self.settings().get(large::PLAYER_COLUMN).is_some();
         let is_repeatable = !reads_setting && !matches!(self.scope(), SnapshotScope::Transaction(_));
+        let search_path = self.search_path();
         self.state(|state| {
             if is_repeatable && effects(state) == before && !state.has_events() {
-                state.extend_log(log, Logged { write: write.clone(), values: values.cloned(), tag: tag.clone() });
+                state.extend_log(
+                    log,
+                    Logged { write: write.clone(), values: values.cloned(), search_path, tag: tag.clone() },
+                );
             }
         });
         Ok(tag)
@@ -240,7 +236,8 @@ impl<'a> Writer<'a> {
     }
 
     async fn execute(self, write: &Write, values: Option<&ParamValues>) -> Result<String, SqlError> {
-        let tag = Run::new(self, &write.with, values)?.execute(&write.action).boxed().await;
+        let write = self.resolve_write(write).await?;
+        let tag = Run::new(self, write.with.as_ref(), values)?.execute(&write.action).boxed().await;
         self.state(State::release_unchanged);
         tag
     }
@@ -251,11 +248,12 @@ impl<'a> Writer<'a> {
 
     /// Starts `COPY ... FROM STDIN`.
     pub async fn begin_copy(self, write: &Write) -> Result<CopyIn<'a>, SqlError> {
+        let write = self.resolve_write(write).await?;
         let Action::Copy { table, columns, options } = &write.action else {
             return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "the statement is not COPY FROM STDIN"));
         };
         self.state(State::take_log);
-        CopyIn::begin(Run::new(self, "", None)?, table, columns, options).boxed().await
+        CopyIn::begin(Run::new(self, None, None)?, table, columns, options).boxed().await
     }
 
     /// Makes the transaction's writes durable. After an error, the caller must roll back.
@@ -326,8 +324,10 @@ impl<'a> Writer<'a> {
             return if self.has_edits() { self.change_tables(changes).await.map(|()| true) } else { Ok(false) };
         }
 
-        // The log may lack the statements that made the edits.
+        // The log may lack the statements that made the edits. With another path, its names may mean other tables.
+        let search_path = self.search_path();
         let log = self.state(State::take_log).filter(|_| !self.has_edits());
+        let log = log.filter(|log| log.iter().all(|logged| logged.search_path == search_path));
         let deadline = Instant::now() + REPLAY_TIME_MAX;
         while !changes.is_empty() {
             let (conflict, log) = match (self.change_tables(changes).await, &log) {

@@ -64,7 +64,7 @@ const METHODS: &[Entry] = &[
 /// The enums that classify SQL statements: the file, the enum and its variants.
 const STATEMENTS: &[(&str, &str, &[Entry])] = &[
     (
-        "crates/sql/session/src/statement.rs",
+        "crates/sql/session/src/parse.rs",
         "Kind",
         &[
             ("Write Define", NoStep("the enums below divide these")),
@@ -77,7 +77,7 @@ const STATEMENTS: &[(&str, &str, &[Entry])] = &[
         ],
     ),
     (
-        "crates/sql/session/src/write/syntax.rs",
+        "crates/sql/session/src/parse/write.rs",
         "Action",
         &[
             ("Insert", Steps(&[Kind::Insert])),

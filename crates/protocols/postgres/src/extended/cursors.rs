@@ -16,13 +16,13 @@ use futures::{StreamExt, stream};
 use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     Columns, SqlError,
+    parse::{Declare, Direction, Fetch, Kind, Statement},
     plan::{self, Planned},
     session::no_cursor,
-    statement::{self, Declare, Direction, Fetch, Kind},
 };
 use tokio::sync::Mutex;
 
-use super::{Portal, PreparedKind, State};
+use super::{Portal, State};
 use crate::{
     connection::Connection,
     link::Failure,
@@ -148,9 +148,8 @@ impl Connection {
     /// Runs `DECLARE` in a simple query. A query of several statements counts as a transaction block.
     pub(crate) async fn run_declare(&mut self, declare: &Declare, is_alone: bool) -> Result<(), Failure> {
         self.check_declare(declare, is_alone)?;
-        let parsed = plan::parse(&statement::single(&declare.query)?)?;
-        let planned = self.plan(&parsed, true).await?;
-        let columns = Columns::of_query(&planned.plan, &parsed);
+        let planned = self.plan(&declare.query, true).await?;
+        let columns = Columns::of_query(&planned.plan, &declare.query);
         self.open_cursor(declare, planned, columns).await
     }
 
@@ -301,7 +300,7 @@ impl Connection {
     pub(crate) async fn execute_portal_or_cursor(&mut self, name: &str, rows_max: usize) -> Result<(), Failure> {
         if self.is_cursor(name) {
             let fetch = Fetch { name: name.to_owned(), direction: Direction::Forward(rows_max) };
-            self.begin_execution(&Kind::Fetch(fetch.clone()), "FETCH", false).await?;
+            self.begin_execution(&Statement::fetch(fetch.clone()), false).await?;
             let mut result = self.begin_fetch(&fetch, None).await?;
             let sent = result.send(&mut self.link, &mut self.sender, usize::MAX).await;
             match self.close_if_failed(name, sent)? {
@@ -313,7 +312,7 @@ impl Connection {
             return Ok(());
         }
         let uses_cursor = self.objects.portals.get(name).is_some_and(|portal| {
-            portal.prepared.declares.is_some() || matches!(portal.prepared.body, PreparedKind::Other(Kind::Fetch(_), _))
+            portal.prepared.declares.is_some() || matches!(portal.prepared.statement.kind, Kind::Fetch(_))
         });
         let Some(mut portal) = uses_cursor.then(|| self.objects.portals.remove(name)).flatten() else {
             return self.execute(name, rows_max).await;
@@ -327,8 +326,8 @@ impl Connection {
     async fn execute_on_cursor(&mut self, name: &str, portal: &mut Portal, rows_max: usize) -> Result<(), Failure> {
         let prepared = portal.prepared.clone();
         let is_suspended = matches!(portal.state, State::Running(_));
-        self.begin_execution(&prepared.kind(), prepared.text(), is_suspended).await?;
-        if let (Some(declare), PreparedKind::Query(parsed)) = (&prepared.declares, &prepared.body) {
+        self.begin_execution(&prepared.statement, is_suspended).await?;
+        if let (Some(declare), Kind::Query(parsed)) = (&prepared.declares, &prepared.statement.kind) {
             self.check_declare(declare, true)?;
             if matches!(portal.state, State::Bound) {
                 let planned = self.plan(parsed, true).await?;
@@ -337,7 +336,7 @@ impl Connection {
             if let State::Planned(planned, columns, _) = std::mem::replace(&mut portal.state, State::Done) {
                 return self.open_cursor(declare, *planned, columns).await;
             }
-        } else if let PreparedKind::Other(Kind::Fetch(fetch), _) = &prepared.body {
+        } else if let Kind::Fetch(fetch) = &prepared.statement.kind {
             let mut result = match std::mem::replace(&mut portal.state, State::Done) {
                 State::Bound => self.begin_fetch(fetch, Some(portal.formats.as_slice())).await?,
                 State::Running(result) => result,

@@ -8,12 +8,13 @@ use datafusion::arrow::{array::AsArray, compute::cast, datatypes::DataType};
 use futures::StreamExt;
 use galoo_pgtypes::sqlstate;
 use galoo_sql::{
-    SqlError, plan,
+    SqlError,
+    parse::{self, Execute, Kind, Parsed, Prepare, Statement},
+    plan,
     session::no_statement,
-    statement::{self, Execute, Kind, Prepare},
 };
 
-use super::{Prepared, PreparedKind};
+use super::Prepared;
 use crate::{connection::Connection, link::Failure};
 
 /// The SQLSTATEs of an unknown or hidden table, and of an unknown column and type.
@@ -27,12 +28,12 @@ const UNKNOWN_NAMES: [&str; 4] = [
 impl Connection {
     /// Handles a `Parse` message.
     pub(crate) fn parse(&mut self, name: String, sql: &str, oids: Vec<u32>) -> Result<(), Failure> {
-        let mut prepared = self.prepare(&name, sql, oids.clone())?;
-        // `DECLARE` has the parameters and the plan of its query.
-        if let Kind::Declare(declare) = prepared.kind() {
-            prepared = self.prepare(&name, &declare.query, oids)?;
-            prepared.declares = Some(declare);
+        let mut statements = parse::statements(sql)?;
+        if statements.len() > 1 {
+            let message = "cannot insert multiple commands into a prepared statement";
+            return Err(SqlError::new(sqlstate::SYNTAX_ERROR, message).into());
         }
+        let prepared = self.prepare(&name, statements.pop().unwrap_or(Statement::EMPTY), oids)?;
         self.objects.statements.insert(name, Arc::new(prepared));
         self.sender.outbox.parse_complete();
         Ok(())
@@ -40,18 +41,17 @@ impl Connection {
 
     /// Runs `PREPARE`.
     pub(crate) async fn run_prepare(&mut self, prepare: &Prepare) -> Result<(), Failure> {
-        let text = prepare.typed_text(self.shared.sql.limits.statement_bytes_max)?;
-        let mut prepared = self.prepare(&prepare.name, &text, Vec::new())?;
-        let failure = match &prepared.body {
-            PreparedKind::Query(parsed) => self.plan(parsed, false).await.err(),
-            PreparedKind::Other(Kind::Write(write), _) => self.write_parameters(write, &[]).await.err(),
-            PreparedKind::Other(Kind::Refused(error), _) => return Err(error.clone().into()),
-            PreparedKind::Other(..) | PreparedKind::Empty => None,
+        let statement = prepare.statement(self.shared.sql.limits.statement_bytes_max)?;
+        let mut prepared = self.prepare(&prepare.name, statement, Vec::new())?;
+        let failure = match &prepared.statement.kind {
+            Kind::Query(parsed) => self.plan(parsed, false).await.err(),
+            Kind::Write(write) => self.write_parameters(write, &[]).await.err(),
+            _ => None,
         };
         match failure {
             // Some functions can be planned only with constant arguments, which `EXECUTE` will supply.
             Some(Failure::Statement(error))
-                if prepared.parameter_count > 0
+                if prepared.statement.parameter_count > 0
                     && error.code != sqlstate::QUERY_CANCELED
                     && !UNKNOWN_NAMES.contains(&error.code) => {}
             Some(failure) => return Err(failure),
@@ -62,17 +62,18 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the text of the statement that an `EXECUTE` runs.
-    pub(crate) async fn expand(&mut self, execute: &Execute) -> Result<String, Failure> {
+    /// Returns the statement that an `EXECUTE` runs.
+    pub(crate) async fn expand(&mut self, execute: &Execute) -> Result<Statement, Failure> {
         let name = &execute.name;
         let prepared = self.objects.statements.get(name).cloned().ok_or_else(|| no_statement(name))?;
-        let is_executable = matches!(prepared.kind(), Kind::Query | Kind::Write(_)) && prepared.declares.is_none();
+        let is_executable =
+            matches!(prepared.statement.kind, Kind::Query(_) | Kind::Write(_)) && prepared.declares.is_none();
         if !is_executable || prepared.oids.iter().any(|oid| *oid != 0) {
             let message = format!("statement \"{name}\" was prepared by the driver, and EXECUTE cannot run it");
             return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message).into());
         }
 
-        let expected = prepared.parameter_count.max(prepared.argument_types.len());
+        let expected = prepared.statement.parameter_count.max(prepared.argument_types.len());
         let given = execute.arguments.len();
         if given != expected {
             let message = format!("wrong number of parameters for prepared statement \"{name}\"");
@@ -82,24 +83,23 @@ impl Connection {
         }
         let values = match given {
             0 => Vec::new(),
-            _ => self.first_row(&execute.arguments_query(&prepared.argument_types)).await?,
+            _ => self.first_row(&execute.arguments_query(&prepared.argument_types)?).await?,
         };
-        Ok(execute.expand(prepared.text(), &values, self.shared.sql.limits.statement_bytes_max)?)
+        Ok(execute.expand(&prepared.statement, &values, self.shared.sql.limits.statement_bytes_max)?)
     }
 
     /// Replaces an `EXECUTE` with the statement that it runs, and returns any other statement unchanged.
     pub(super) async fn expanded(&mut self, prepared: Arc<Prepared>) -> Result<Arc<Prepared>, Failure> {
-        if let PreparedKind::Other(Kind::Execute(execute), _) = &prepared.body {
-            let text = Box::pin(self.expand(execute)).await?;
-            return Ok(Arc::new(self.prepare("", &text, Vec::new())?));
+        if let Kind::Execute(execute) = &prepared.statement.kind {
+            let statement = Box::pin(self.expand(execute)).await?;
+            return Ok(Arc::new(self.prepare("", statement, Vec::new())?));
         }
         Ok(prepared)
     }
 
     /// Runs a query and returns its first row as text.
-    async fn first_row(&mut self, sql: &str) -> Result<Vec<Option<String>>, Failure> {
-        let parsed = plan::parse(&statement::single(sql)?)?;
-        let planned = self.plan(&parsed, true).await?;
+    async fn first_row(&mut self, parsed: &Parsed) -> Result<Vec<Option<String>>, Failure> {
+        let planned = self.plan(parsed, true).await?;
         let shared = &self.shared.sql;
         let work = async {
             let mut stream = plan::execute(shared, planned).await?;

@@ -24,7 +24,7 @@ mod tests;
 
 use datafusion::{
     prelude::SessionContext,
-    sql::sqlparser::{ast::Expr, keywords::Keyword, tokenizer::Token},
+    sql::sqlparser::{ast::Expr, keywords::Keyword, parser::Parser},
 };
 use galoo_proto::{meta::ViewDefinition, rollup::Rollup};
 
@@ -32,7 +32,6 @@ pub use self::options::Changes;
 use self::{options::Options, settings::Settings};
 use crate::{
     EventsTable,
-    dialect::syntax,
     rollup::{define::DefineError, statement::NewRollup},
     views::NewView,
 };
@@ -110,25 +109,22 @@ pub enum Request {
 }
 
 impl Request {
-    /// Parses a statement. Returns `None` if it is not about game metrics.
+    /// Parses a statement. Returns `None` if it is about another kind of object.
+    #[cfg(test)]
     pub(crate) fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        let mut parser = syntax::parser(sql)?;
-        let Some(verb) = parser.parse_one_of_keywords(&[Keyword::CREATE, Keyword::ALTER, Keyword::DROP]) else {
-            return Ok(None);
-        };
-        for word in ["game", "metrics"] {
-            match parser.next_token().token {
-                Token::Word(found) if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word) => {}
-                _ => return Ok(None),
-            }
-        }
-        let parsed = match verb {
-            Keyword::CREATE => Self::Create(Changes::of_create(&mut parser)?),
-            Keyword::ALTER => Self::Alter(Changes::of_alter(&mut parser)?),
+        Ok(if let Some(crate::Ddl::Metrics(statement)) = crate::Ddl::parse(sql)? { Some(statement) } else { None })
+    }
+
+    /// Reads a statement that begins with a verb and `GAME METRICS`.
+    pub(crate) fn read(parser: &mut Parser<'_>) -> Result<Self, DefineError> {
+        let verb = parser.expect_one_of_keywords(&[Keyword::CREATE, Keyword::ALTER, Keyword::DROP])?;
+        parser.advance_token();
+        parser.advance_token();
+        Ok(match verb {
+            Keyword::CREATE => Self::Create(Changes::of_create(parser)?),
+            Keyword::ALTER => Self::Alter(Changes::of_alter(parser)?),
             _ => Self::Drop,
-        };
-        syntax::end(&mut parser)?;
-        Ok(Some(parsed))
+        })
     }
 
     /// Returns the expressions among the options.

@@ -11,7 +11,7 @@ pub(crate) mod order;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
 
 use datafusion::{
     common::{
@@ -23,6 +23,7 @@ use datafusion::{
     logical_expr::{
         BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, SortExpr, TableScan, utils::merge_schema,
     },
+    sql::sqlparser::ast,
 };
 use galoo_proto::value::ValueKind;
 use galoo_storage::{
@@ -31,6 +32,7 @@ use galoo_storage::{
 };
 
 use crate::{EventsTable, RollupTable, StateTable, tables::events::column_name};
+use crate::{spelled, visit::visit_expressions};
 
 /// The functions that compare their arguments by order.
 const ORDERING: [&str; 5] = ["min", "max", "least", "greatest", "pg_percentile_disc"];
@@ -198,15 +200,22 @@ pub fn misordered(plan: &LogicalPlan) -> Option<String> {
     findings.misordered.pop_first()
 }
 
-/// Returns the warnings for the doubtful properties that the SQL text names. They explain why a statement that treats
+/// Returns the warnings for the doubtful properties that a statement names. They explain why a statement that treats
 /// such a property as a number cannot be planned.
-pub async fn of_text(session: &SessionState, sql: &str) -> Vec<String> {
+pub async fn of_text(session: &SessionState, statement: &ast::Statement) -> Vec<String> {
     let Ok(schema) = session.schema_for_ref("events") else { return Vec::new() };
     let Ok(Some(table)) = schema.table("events").await else { return Vec::new() };
     let Some(events) = table.downcast_ref::<EventsTable>() else { return Vec::new() };
-    let is_separator = |char: char| !char.is_alphanumeric() && char != '_';
-    let words: BTreeSet<String> = sql.split(is_separator).map(str::to_lowercase).collect();
-    let is_named = |column: &str| words.contains(column) || sql.contains(&format!("\"{column}\""));
+    let mut names = BTreeSet::new();
+    let _ = visit_expressions(statement, |expr| {
+        match expr {
+            ast::Expr::Identifier(name) => names.extend([spelled(name)]),
+            ast::Expr::CompoundIdentifier(parts) => names.extend(parts.last().map(spelled)),
+            _ => {}
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    let is_named = |column: &str| names.contains(column);
     let of_text = events.type_warnings().iter().filter(|(_, warning)| warning.comparison == Comparison::Order);
     of_text.filter(|(column, _)| is_named(column)).map(|(_, warning)| warning.message.to_string()).collect()
 }

@@ -58,7 +58,7 @@ pub use self::{
     long_constants::exceeds_float,
     output::unmarked,
     provider::ExtraTypes,
-    query_syntax::default_name,
+    query_syntax::{build, default_name},
 };
 use crate::rollup::rewrite::QuerySettings;
 

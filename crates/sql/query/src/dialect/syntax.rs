@@ -94,7 +94,7 @@ pub(crate) fn end(parser: &mut Parser<'_>) -> Result<(), DefineError> {
 ///
 /// sqlparser's formatter treats a quote next to another quote, or after a backslash, as already escaped, which is wrong
 /// for parsed PostgreSQL strings. All quotes are therefore doubled before formatting.
-pub(crate) fn text_of<T: Clone + SyntaxNode + ToString>(query: &T) -> String {
+pub fn text_of<T: Clone + SyntaxNode + ToString>(query: &T) -> String {
     struct Quotes;
 
     impl VisitorMut for Quotes {

@@ -95,7 +95,9 @@ syntax_nodes!(
     ast::SelectItem,
     ast::Statement,
     ast::TableFactor,
+    ast::TableWithJoins,
     ast::Values,
+    ast::With,
 );
 
 impl<T: SyntaxNode> SyntaxNode for Box<T> {

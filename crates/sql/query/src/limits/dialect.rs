@@ -16,8 +16,9 @@ use datafusion::sql::sqlparser::{
     dialect::{Dialect, PostgreSqlDialect, Precedence},
     keywords::Keyword,
     parser::{Parser, ParserError},
-    tokenizer::Tokenizer,
+    tokenizer::TokenWithSpan,
 };
+use galoo_tokens::tokenize;
 
 pub(crate) use self::tokens::GROUP_BY_DISTINCT;
 use super::CHAIN_MAX;
@@ -42,24 +43,30 @@ thread_local! {
 /// # Errors
 /// The text cannot be tokenized.
 pub fn parser(sql: &str) -> Result<Parser<'static>, ParserError> {
-    with_budget(&Bounded { parses_arguments_twice: false }, sql)
+    parser_of(tokenize(sql)?, sql.len())
 }
 
-/// Checks that sqlparser's own PostgreSQL dialect, which other libraries use, finishes with `sql` in bounded time.
+/// Like [`parser`], for the tokens of a text of `bytes`.
+///
+/// # Errors
+/// The tokens have a clause that is not supported.
+pub fn parser_of(tokens: Vec<TokenWithSpan>, bytes: usize) -> Result<Parser<'static>, ParserError> {
+    Ok(with_budget(&Bounded { parses_arguments_twice: false }, tokens::normalize(tokens)?, bytes))
+}
+
+/// Checks that sqlparser's own PostgreSQL dialect, which other libraries use, finishes in bounded time with the tokens of
+/// a text of `bytes`.
 ///
 /// # Errors
 /// [`ParserError::RecursionLimitExceeded`] if it does not. Syntax errors are left to the other parser.
-pub fn check_parse_time(sql: &str) -> Result<(), ParserError> {
-    let _ =
-        with_budget(&Bounded { parses_arguments_twice: true }, sql).and_then(|mut parser| parser.parse_statements());
+pub fn check_parse_time(tokens: Vec<TokenWithSpan>, bytes: usize) -> Result<(), ParserError> {
+    let _ = with_budget(&Bounded { parses_arguments_twice: true }, tokens, bytes).parse_statements();
     if ATTEMPTS_LEFT.get() == 0 { Err(ParserError::RecursionLimitExceeded) } else { Ok(()) }
 }
 
-fn with_budget(dialect: &'static Bounded, sql: &str) -> Result<Parser<'static>, ParserError> {
-    ATTEMPTS_LEFT.set(ATTEMPTS_BASE + ATTEMPTS_PER_BYTE * sql.len());
-    let tokens = Tokenizer::new(dialect, sql).tokenize_with_location()?;
-    let tokens = if dialect.parses_arguments_twice { tokens } else { tokens::normalize(tokens)? };
-    Ok(Parser::new(dialect).with_tokens_with_locations(tokens))
+fn with_budget(dialect: &'static Bounded, tokens: Vec<TokenWithSpan>, bytes: usize) -> Parser<'static> {
+    ATTEMPTS_LEFT.set(ATTEMPTS_BASE + ATTEMPTS_PER_BYTE * bytes);
+    Parser::new(dialect).with_tokens_with_locations(tokens)
 }
 
 /// Parses `BETWEEN SYMMETRIC` and `IS JSON`, which sqlparser lacks, and `IS DISTINCT FROM`, whose right operand it

@@ -1,10 +1,11 @@
 //! The statements that define a game's rollups, views, metrics and kinds of entities.
 
-use datafusion::sql::sqlparser::ast::ObjectName;
+use datafusion::sql::sqlparser::{ast::ObjectName, parser::Parser, tokenizer::Token};
 use galoo_pgtypes::Zone;
 
 use super::{entity_kinds, views};
 use crate::{
+    dialect::syntax,
     metrics,
     rollup::{
         self,
@@ -26,20 +27,34 @@ pub enum Ddl {
 }
 
 impl Ddl {
-    /// Parses a statement. Returns `None` if it is about another kind of object.
+    /// Reads a statement. Returns `None` if it is about another kind of object.
     ///
     /// # Errors
     /// The statement has a syntax error or uses an unsupported feature.
-    pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        Ok(if let Some(request) = metrics::Request::parse(sql)? {
-            Some(Self::Metrics(request))
-        } else if let Some(statement) = entity_kinds::Statement::parse(sql)? {
-            Some(Self::EntityKind(statement))
-        } else if let Some((statement, names)) = views::Statement::parse_with_names(sql)? {
-            Some(Self::View(statement, names))
-        } else {
-            rollup::statement::Statement::parse(sql)?.map(Self::Rollup)
-        })
+    pub fn read(parser: &mut Parser<'_>) -> Result<Option<Self>, DefineError> {
+        let words = parser.peek_tokens::<5>().map(|token| match token {
+            Token::Word(word) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
+            _ => String::new(),
+        });
+        let ddl = match words.each_ref().map(String::as_str) {
+            ["create" | "alter" | "drop", "game", "metrics", ..] => Self::Metrics(metrics::Request::read(parser)?),
+            ["create" | "drop", "entity", ..] => Self::EntityKind(entity_kinds::Statement::read(parser)?),
+            ["create" | "alter" | "drop", "rollup", ..] => Self::Rollup(rollup::statement::Statement::read(parser)?),
+            ["create" | "drop", "view", ..]
+            | ["create", "or", "replace", "view", _]
+            | ["create", "temp" | "temporary" | "materialized", "view", ..]
+            | ["create", "or", "replace", "temp" | "temporary" | "materialized", "view"] => {
+                let (statement, names) = views::Statement::read(parser)?;
+                Self::View(statement, names)
+            }
+            _ => return Ok(None),
+        };
+        syntax::end(parser).map(|()| Some(ddl))
+    }
+
+    /// Like [`Self::read`], for the text of a stored definition.
+    pub(crate) fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
+        Self::read(&mut syntax::parser(sql)?)
     }
 
     /// Checks the statement for a session in the database `game` and the time zone `zone`.

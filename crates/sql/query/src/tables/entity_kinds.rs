@@ -3,10 +3,7 @@
 use datafusion::sql::sqlparser::{keywords::Keyword, parser::Parser, tokenizer::Token};
 use galoo_proto::value::EntityKind;
 
-use crate::{
-    dialect::syntax::{self, spelled},
-    rollup::define::DefineError,
-};
+use crate::{dialect::syntax::spelled, rollup::define::DefineError};
 
 /// A statement about kinds of entities.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,31 +37,30 @@ fn parse_word(parser: &mut Parser<'_>, word: &str) -> bool {
 }
 
 impl Statement {
-    /// Parses a statement. Returns `None` if it is not about kinds of entities.
-    ///
-    /// # Errors
-    /// The statement has a syntax error.
-    pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        let mut parser = syntax::parser(sql)?;
-        let creates = parser.parse_keyword(Keyword::CREATE);
-        if !((creates || parser.parse_keyword(Keyword::DROP)) && parse_word(&mut parser, "entity")) {
-            return Ok(None);
-        }
-        if !parse_word(&mut parser, "kind") {
+    /// Parses a statement. Returns `None` if it is about another kind of object.
+    #[cfg(test)]
+    pub(crate) fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
+        Ok(if let Some(crate::Ddl::EntityKind(statement)) = crate::Ddl::parse(sql)? { Some(statement) } else { None })
+    }
+
+    /// Reads a statement that begins with `CREATE ENTITY` or `DROP ENTITY`.
+    pub(crate) fn read(parser: &mut Parser<'_>) -> Result<Self, DefineError> {
+        let creates = parser.expect_one_of_keywords(&[Keyword::CREATE, Keyword::DROP])? == Keyword::CREATE;
+        parser.advance_token();
+        if !parse_word(parser, "kind") {
             return Err(DefineError::Syntax("syntax error: expected KIND after ENTITY".to_owned()));
         }
 
         let statement = if creates {
             let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
             let name = spelled(&parser.parse_identifier()?);
-            let prefix = if parse_word(&mut parser, "prefix") { parser.parse_literal_string()? } else { String::new() };
+            let prefix = if parse_word(parser, "prefix") { parser.parse_literal_string()? } else { String::new() };
             Self::Create { kind: EntityKind { name, prefix }, if_not_exists }
         } else {
             let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
             Self::Drop { name: spelled(&parser.parse_identifier()?), if_exists }
         };
-        syntax::end(&mut parser)?;
-        Ok(Some(statement))
+        Ok(statement)
     }
 }
 

@@ -11,12 +11,12 @@ use datafusion::{
             CreateView, Expr, ObjectName, ObjectType, Query, SelectItem, SetExpr, Statement as Parsed, TableFactor,
             Visitor,
         },
-        keywords::Keyword,
+        parser::Parser,
     },
 };
 use galoo_proto::{entity::STATE_CELLS_TABLE, meta::ViewDefinition};
 
-pub use self::references::with_renamed_table;
+pub use self::references::{for_each_table, with_renamed_table};
 pub(crate) use self::references::{is_in_game, table};
 use crate::{
     assumed_types::{self, Purpose},
@@ -88,30 +88,16 @@ fn column_names(query: &Query, fields: &[&str]) -> Vec<String> {
 }
 
 impl Statement {
-    /// Parses a statement, and ignores the database in a view's name. Returns `None` if it is not about views.
-    ///
-    /// # Errors
-    /// The statement has a syntax error or uses an unsupported feature.
-    pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        Ok(Self::parse_with_names(sql)?.map(|(statement, _)| statement))
+    /// Parses a statement. Returns `None` if it is about another kind of object.
+    #[cfg(test)]
+    pub(crate) fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
+        Ok(if let Some(crate::Ddl::View(statement, _)) = crate::Ddl::parse(sql)? { Some(statement) } else { None })
     }
 
-    /// Like [`Self::parse`], and also returns the views' names as they are written.
-    pub(super) fn parse_with_names(sql: &str) -> Result<Option<(Self, Vec<ObjectName>)>, DefineError> {
-        let mut words = syntax::parser(sql)?;
-        if words.parse_keyword(Keyword::CREATE) {
-            let _replaces = words.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
-            let _kind = words.parse_one_of_keywords(&[Keyword::TEMPORARY, Keyword::TEMP, Keyword::MATERIALIZED]);
-        } else if !words.parse_keyword(Keyword::DROP) {
-            return Ok(None);
-        }
-        if !words.parse_keyword(Keyword::VIEW) {
-            return Ok(None);
-        }
-        let mut parser = syntax::parser(sql)?;
+    /// Reads `CREATE VIEW` or `DROP VIEW`. Also returns the views' names as they are written.
+    pub(super) fn read(parser: &mut Parser<'_>) -> Result<(Self, Vec<ObjectName>), DefineError> {
         let parsed = parser.parse_statement()?;
         limits::check_syntax(&parsed)?;
-        syntax::end(&mut parser)?;
         let named = |name: &ObjectName| {
             // A period would be taken for the end of a schema's name.
             let has_period = name.0.iter().filter_map(|part| part.as_ident()).any(|part| part.value.contains('.'));
@@ -127,11 +113,11 @@ impl Statement {
             Parsed::CreateView(CreateView { name, columns, query, or_replace: replace, if_not_exists, .. }) => {
                 let columns = columns.iter().map(|column| spelled(&column.name)).collect();
                 let view = NewView { name: named(&name)?, columns, query };
-                Ok(Some((Self::Create { view, replace, if_not_exists }, vec![name])))
+                Ok((Self::Create { view, replace, if_not_exists }, vec![name]))
             }
             Parsed::Drop { object_type: ObjectType::View, if_exists, names: written, cascade, .. } => {
                 let names = written.iter().map(named).collect::<Result<_, _>>()?;
-                Ok(Some((Self::Drop { names, if_exists, cascade }, written)))
+                Ok((Self::Drop { names, if_exists, cascade }, written))
             }
             other => Err(DefineError::Syntax(format!("expected CREATE VIEW or DROP VIEW, found {other}"))),
         }

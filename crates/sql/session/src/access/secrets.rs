@@ -47,10 +47,7 @@ pub(crate) fn without_quoted_secret(error: SqlError, text: &str) -> SqlError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        plan,
-        statement::{Kind, classify, single},
-    };
+    use crate::parse::{self, Kind};
 
     #[test]
     fn no_view_or_error_shows_the_secret_of_an_invalid_statement() {
@@ -65,12 +62,11 @@ mod tests {
             "SELECT 'SCRAM-SHA-256$4096:hunter2'",
             "GRANT analyst ON GAME g TO KEY 'gk_hunter2'",
         ] {
-            let piece = single(sql).unwrap();
-            let kind = classify(&piece);
-            assert!(!kind.shown(sql).contains("hunter2"), "{sql}");
-            let error = match kind {
+            let statement = parse::statement(sql).unwrap();
+            assert!(!statement.shown().contains("hunter2"), "{sql}");
+            let error = match statement.kind {
                 Kind::Refused(error) | Kind::User(Err(error)) => Some(error),
-                _ => plan::parse(&piece).err(),
+                _ => None,
             };
             assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
         }

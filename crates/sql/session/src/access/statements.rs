@@ -7,14 +7,14 @@ use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{PipeKind, pipe::Definition, sink::Destination};
 use galoo_query::Ddl;
 
-use super::{Access, Action, DENIED, Need, PendingAudit, Principal, without_quoted_secret};
+use super::{Access, Action, DENIED, Need, PendingAudit, Principal};
 use crate::{
     Shared, SqlError,
     backend::{define_error, sql_error},
     copy::export,
+    parse::{Kind, Statement, UserChange},
     pipes::{self, PipeChange},
     session::{Identity, Settings},
-    statement::{Kind, UserChange},
 };
 
 /// What a statement needs besides its connection.
@@ -53,7 +53,7 @@ impl Requirements {
             // These fail without an effect.
             Kind::Refused(_) | Kind::User(Err(_)) | Kind::Pipe(Err(_)) => Self::default(),
             // The planner checks the tables of a query, and the writer those of a write or commit.
-            Kind::Query
+            Kind::Query(_)
             | Kind::Prepare(_)
             | Kind::Execute(_)
             | Kind::Declare(_)
@@ -72,9 +72,9 @@ impl Requirements {
                 Self { needs: vec![on_game(Action::Define)], audit, is_of_cluster: false, resumed: None }
             }
             Kind::Export(export) => {
-                let destination = shared.backend.destination(export.target());
-                let read = (identity.is_game || export.is_table()).then(|| on_game(Action::Read));
-                let action = if export.is_table() { "publish" } else { "export" };
+                let destination = shared.backend.destination(&export.target);
+                let read = (identity.is_game || export.is_table).then(|| on_game(Action::Read));
+                let action = if export.is_table { "publish" } else { "export" };
                 let needs = read.into_iter().chain([Need::Export(destination.clone())]).collect();
                 Self { needs, audit: Some((action.to_owned(), destination)), is_of_cluster: false, resumed: None }
             }
@@ -202,19 +202,18 @@ pub fn run_command<'a>(
     shared: &'a Shared,
     identity: &'a Identity,
     settings: &'a Arc<Mutex<Settings>>,
-    kind: &'a Kind,
-    text: &'a str,
+    statement: &'a Statement,
 ) -> BoxFuture<'a, Result<String, SqlError>> {
-    run_audited(shared, identity, settings, kind, text).boxed()
+    run_audited(shared, identity, settings, statement).boxed()
 }
 
 async fn run_audited(
     shared: &Shared,
     identity: &Identity,
     settings: &Arc<Mutex<Settings>>,
-    kind: &Kind,
-    text: &str,
+    statement: &Statement,
 ) -> Result<String, SqlError> {
+    let kind = &statement.kind;
     let requirements = Requirements::of(shared, identity, kind);
     requirements.check(identity).await?;
 
@@ -224,7 +223,7 @@ async fn run_audited(
     if let Some(audit) = audit {
         audit.finish(result.as_ref().err().cloned()).await;
     }
-    result.map_err(|error| without_quoted_secret(error, text))
+    result.map_err(|error| statement.redact(error))
 }
 
 async fn execute(

@@ -39,8 +39,8 @@ use crate::{
     access::{Access, DENIED},
     boxed::forward_async,
     definitions::{Definitions, with_tables},
+    parse::UserChange,
     pipes::PipeChange,
-    statement::UserChange,
     write::{VisibleTables, WriteBackend},
 };
 use datafusion::common::tree_node::TreeNodeRecursion;

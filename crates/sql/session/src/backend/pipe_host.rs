@@ -30,9 +30,9 @@ use crate::{
     boxed::forward_async,
     cancel::canceled,
     json_query::rows::JsonRows,
+    parse::{self, Parsed},
     plan,
     session::{Identity, MAX_STALENESS, Scope, Settings},
-    statement::{self, Kind},
 };
 
 /// The user and application name of an alert's query in the activity views.
@@ -117,7 +117,7 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
     }
     let (slot, mut cancels) =
         shared.activity.register(&Principal::Trusted, ALERT_USER, &game, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
-    slot.begin_statement(&Kind::Query.shown(sql), ALERT_USER.to_owned());
+    slot.begin_statement(&crate::access::without_secrets(sql), ALERT_USER.to_owned());
     // `CREATE ALERT` has checked that the query reads nothing that is hidden from its creator.
     let identity = Identity {
         user: ALERT_USER.to_owned(),
@@ -126,20 +126,16 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
         pid: slot.pid,
         access: Access::unchecked(),
     };
+    let query = parse_select(sql)?;
     tokio::select! {
         _ = cancels.changed() => Err(canceled("user request")),
-        result = Box::pin(select(shared, &identity, sql, limits)) => result,
+        result = Box::pin(select(shared, &identity, query, limits)) => result,
     }
 }
 
-/// Parses a statement, which must be a `SELECT`. The planner rejects any write that is nested in it.
-fn parse_select(sql: &str) -> Result<plan::Parsed, SqlError> {
-    let not_a_select = || SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert must be a SELECT");
-    let piece = statement::single(sql)?;
-    if statement::classify(&piece) != Kind::Query {
-        return Err(not_a_select());
-    }
-    Some(plan::parse(&piece)?).filter(|parsed| parsed.tag == "SELECT").ok_or_else(not_a_select)
+/// Loads the query of an alert.
+fn parse_select(sql: &str) -> Result<Parsed, SqlError> {
+    parse::select(sql, || SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert must be a SELECT"))
 }
 
 /// Rejects `pg_cancel_backend`, the only function with an effect outside its session.
@@ -159,8 +155,13 @@ fn check_functions(plan: &LogicalPlan) -> Result<(), SqlError> {
     }
 }
 
-async fn select(shared: &Shared, identity: &Identity, sql: &str, limits: QueryLimits) -> Result<QueryRows, SqlError> {
-    let parsed = parse_select(sql)?.of_alert(Purpose::Stored);
+async fn select(
+    shared: &Shared,
+    identity: &Identity,
+    query: Parsed,
+    limits: QueryLimits,
+) -> Result<QueryRows, SqlError> {
+    let parsed = query.of_alert(Purpose::Stored);
     let mut settings = Settings::of_stored_sql(limits.has_zoned_times);
     settings.set(Scope::Session, MAX_STALENESS, &limits.max_staleness.as_millis().to_string())?;
     let planned = plan::plan(shared, identity, &Arc::new(Mutex::new(settings)), &parsed, true).await?;

@@ -11,8 +11,8 @@ use super::{
     node::{NodeSql, sql_error},
 };
 use crate::{
-    SqlError,
-    pipes::{Action, PipeChange, filter, syntax},
+    SqlError, parse,
+    pipes::{Action, PipeChange, filter},
 };
 
 impl NodeSql {
@@ -59,7 +59,7 @@ impl NodeSql {
             }
             Action::Alter(kind, options) => match self.stored_pipe(game, *kind, name).await? {
                 Some(mut pipe) => {
-                    syntax::alter(&mut pipe.definition, options.clone())?;
+                    parse::pipes::alter(&mut pipe.definition, options.clone())?;
                     galoo_pipes::alter(node, pipe).await
                 }
                 None => Err(NodeError::UnknownPipe { kind: kind.noun(), name: name.clone() }),

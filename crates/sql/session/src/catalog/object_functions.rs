@@ -20,7 +20,7 @@ use datafusion::{
 };
 use pgwire::api::Type;
 
-use super::{PG_CATALOG, PUBLIC, indexes::identifier, information_schema::INFORMATION_SCHEMA, objects::Objects};
+use super::{PG_CATALOG, indexes::identifier, information_schema::INFORMATION_SCHEMA, objects::Objects};
 use crate::{plan::SYSTEM, write::TEMP_SCHEMA};
 
 /// Computes a function's result as text from its first and its second argument. A null first argument yields null.
@@ -34,7 +34,7 @@ pub(super) fn register(context: &SessionContext, objects: &Arc<Objects>) {
         ("pg_get_expr", DataType::Utf8, expression),
         ("pg_get_indexdef", DataType::Utf8, index_definition),
         ("pg_table_is_visible", DataType::Boolean, is_visible),
-        // `plan::rewrite` replaces casts with calls of these two.
+        // `parse::query::rewrite` replaces casts with calls of these two.
         ("catalog_relation_name", DataType::Utf8, relation_name),
         ("catalog_type_names", DataType::Utf8, type_names),
     ];
@@ -63,16 +63,21 @@ fn index_definition(objects: &Objects, oid: &str, number: Option<i32>) -> Option
     }
 }
 
-/// A relation in a user's schema needs a qualified name. System tables count as visible, so that `\d` lists them.
+/// Returns whether a relation needs no schema in its name. System tables count as visible, so that `\d` lists them.
 fn is_visible(objects: &Objects, oid: &str, _: Option<i32>) -> Option<String> {
-    let (schema, _) = objects.name_of(oid.parse().ok()?)?;
-    Some([PUBLIC, PG_CATALOG, TEMP_SCHEMA, INFORMATION_SCHEMA, SYSTEM].contains(&schema.as_str()).to_string())
+    let (schema, name) = objects.name_of(oid.parse().ok()?)?;
+    let is_system = [PG_CATALOG, TEMP_SCHEMA, INFORMATION_SCHEMA, SYSTEM].contains(&schema.as_str());
+    Some((is_system || objects.is_in_search_path(schema, name)).to_string())
 }
 
 /// Returns the text of a `regclass`.
 fn relation_name(objects: &Objects, oid: &str, _: Option<i32>) -> Option<String> {
     Some(match oid.parse().ok().and_then(|oid| objects.name_of(oid)) {
-        Some((schema, name)) if [PUBLIC, PG_CATALOG, TEMP_SCHEMA].contains(&schema.as_str()) => identifier(name),
+        Some((schema, name))
+            if [PG_CATALOG, TEMP_SCHEMA].contains(&schema.as_str()) || objects.is_in_search_path(schema, name) =>
+        {
+            identifier(name)
+        }
         Some((schema, name)) => format!("{}.{}", identifier(schema), identifier(name)),
         None => oid.to_owned(),
     })

@@ -59,6 +59,8 @@ pub(crate) struct Objects {
     index_tables: HashMap<i32, i32>,
     /// The schema and the name of each relation, including those of the catalog itself.
     names: HashMap<i32, (String, String)>,
+    /// The schemas of `search_path` that exist.
+    search_path: Vec<String>,
 }
 
 impl Objects {
@@ -82,6 +84,7 @@ impl Objects {
             tables: BTreeMap::new(),
             index_tables: HashMap::new(),
             names: HashMap::new(),
+            search_path: Vec::new(),
         };
         let mut index_oids = index_oids.lock().unwrap_or_else(PoisonError::into_inner);
         let oids = integers(&classes, "oid")?.iter().zip(integers(&classes, "relnamespace")?);
@@ -108,6 +111,17 @@ impl Objects {
     /// Returns the schema and the name of a table, a view or an index.
     pub(super) fn name_of(&self, oid: i32) -> Option<&(String, String)> {
         self.names.get(&oid)
+    }
+
+    pub(super) fn with_search_path(self, schemas: &[String]) -> Self {
+        Self { search_path: schemas.to_vec(), ..self }
+    }
+
+    /// Returns whether `search_path` finds the relation `schema.name` by its name alone.
+    pub(super) fn is_in_search_path(&self, schema: &str, name: &str) -> bool {
+        let Some(position) = self.search_path.iter().position(|other| other == schema) else { return false };
+        let earlier = &self.search_path[..position];
+        earlier.is_empty() || !self.names.values().any(|(other, namesake)| namesake == name && earlier.contains(other))
     }
 
     /// Returns the OIDs of all tables and views. Indexes are left out, because one may have the name of a table.

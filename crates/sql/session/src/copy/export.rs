@@ -30,7 +30,7 @@ use datafusion::{
         basic::{Compression, ZstdLevel},
         file::properties::WriterProperties,
     },
-    sql::sqlparser::tokenizer::{Token, TokenWithSpan},
+    sql::sqlparser::ast::{BinaryOperator, Expr, Query, SelectItem},
 };
 use futures::StreamExt;
 use galoo_pgtypes::{
@@ -45,9 +45,10 @@ use tokio::io::AsyncWriteExt;
 use crate::{
     Shared, SqlError,
     columns::{Columns, conform, portable_type, zoned_type},
-    plan::{self, Parsed, Planned},
+    parse::{Parsed, query::time_of},
+    plan::{self, Planned},
     session::{Identity, Settings},
-    statement::{Offsets, single},
+    trees,
 };
 
 /// The file name of the manifest in the export directory.
@@ -59,24 +60,27 @@ const DAYS_MAX: i64 = 20_000;
 const DAY_MS: i64 = 86_400_000;
 /// The default partitioning column, used if the query has it and `PARTITION_BY` is not given.
 const EVENT_TIME: &str = "event_time";
-/// The query that `COPY events` stands for.
-const EVENTS: &str = "SELECT * FROM events";
 
 /// A parsed `COPY ... TO 'directory'` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Export {
-    query: String,
-    target: String,
+    pub(crate) query: Query,
+    /// The text of the query, by which the manifest recognizes a repeated statement.
+    pub(crate) text: String,
+    /// The query's own `AS OF` time.
+    pub(crate) as_of: Option<String>,
+    /// The directory or URL as it was written.
+    pub(crate) target: String,
     /// Whether to append to an Iceberg table instead of writing plain files.
-    is_table: bool,
-    format: Format,
+    pub(crate) is_table: bool,
+    pub(crate) format: Format,
     /// The column that partitions rows by day. `None` means `event_time`, if the query has that column.
-    partition_by: Option<String>,
+    pub(crate) partition_by: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Format {
+pub(crate) enum Format {
     Parquet,
     Csv,
     Ndjson,
@@ -115,115 +119,19 @@ struct Manifest {
     is_complete: bool,
 }
 
-impl Export {
-    /// Returns the directory or URL as it was written.
-    pub(crate) fn target(&self) -> &str {
-        &self.target
-    }
-
-    /// Returns whether the statement appends to an Iceberg table.
-    pub(crate) fn is_table(&self) -> bool {
-        self.is_table
-    }
-
-    /// Parses a `COPY` whose target is a string literal. Returns `None` for any other statement.
-    pub(crate) fn parse(sql: &str) -> Option<Result<Self, SqlError>> {
-        let tokens = crate::statement::tokenize(sql).ok()?;
-        let tokens: Vec<_> =
-            tokens.into_iter().filter(|spanned| !matches!(spanned.token, Token::Whitespace(_))).collect();
-        let is = |at: usize, keyword: &str| match &tokens[at].token {
-            Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword),
-            _ => false,
-        };
-        let mut depth = 0;
-        let to = (1..tokens.len().saturating_sub(1)).find(|at| {
-            match tokens[*at].token {
-                Token::LParen => depth += 1,
-                Token::RParen => depth -= 1,
-                _ => {}
-            }
-            depth == 0 && is(*at, "to")
-        })?;
-        let Token::SingleQuotedString(target) = &tokens[to + 1].token else { return None };
-        let mut offsets = Offsets::new(sql);
-        let start = offsets.of(tokens[1].span.start);
-        let end = offsets.of(tokens[to].span.start);
-        let source = sql[start..end].trim();
-        let inner = source.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
-        let query = inner.map_or_else(|| format!("SELECT * FROM {source}"), |query| query.trim().to_owned());
-        let mut rest = &tokens[to + 2..];
-        if !rest.is_empty() && is(to + 2, "with") {
-            rest = &rest[1..];
-        }
-        let export =
-            Self { query, target: target.clone(), is_table: false, format: Format::Parquet, partition_by: None };
-        Some(export.with_options(rest))
-    }
-
-    fn with_options(mut self, tokens: &[TokenWithSpan]) -> Result<Self, SqlError> {
-        let syntax = || {
-            let message = "syntax error: expected COPY (query) TO 'directory' [(FORMAT parquet | csv | ndjson | iceberg, PARTITION_BY column)]";
-            SqlError::new(sqlstate::SYNTAX_ERROR, message)
-        };
-        let tokens: Vec<&Token> =
-            tokens.iter().map(|spanned| &spanned.token).filter(|token| **token != Token::EOF).collect();
-        let options = match tokens.as_slice() {
-            [] => return Ok(self),
-            [Token::LParen, options @ .., Token::RParen] => options,
-            _ => return Err(syntax()),
-        };
-        for option in options.split(|token| **token == Token::Comma) {
-            let [Token::Word(name), value] = option else { return Err(syntax()) };
-            let value = match value {
-                Token::Word(word) => word.value.clone(),
-                Token::SingleQuotedString(text) => text.clone(),
-                _ => return Err(syntax()),
-            };
-            match name.value.to_ascii_lowercase().as_str() {
-                "format" => {
-                    self.format = match value.to_ascii_lowercase().as_str() {
-                        "parquet" => Format::Parquet,
-                        "csv" => Format::Csv,
-                        "ndjson" | "json" => Format::Ndjson,
-                        "iceberg" => {
-                            self.is_table = true;
-                            continue;
-                        }
-                        other => {
-                            let message = format!(
-                                "COPY format {other:?} not recognized: expected parquet, csv, ndjson or iceberg"
-                            );
-                            return Err(SqlError::new(sqlstate::INVALID_PARAMETER_VALUE, message));
-                        }
-                    }
-                }
-                "partition_by" => self.partition_by = Some(value),
-                other => {
-                    return Err(SqlError::new(
-                        sqlstate::FEATURE_NOT_SUPPORTED,
-                        format!("COPY option {other} is not supported by galoo"),
-                    ));
-                }
-            }
-        }
-        if self.is_table && (self.query != EVENTS || self.partition_by.is_some()) {
-            let message = "FORMAT iceberg supports only COPY events TO 'directory', without PARTITION_BY";
-            return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message));
-        }
-        Ok(self)
-    }
-}
-
 fn failed(error: impl fmt::Display) -> SqlError {
     SqlError::new(sqlstate::IO_ERROR, format!("could not access export file: {error}"))
 }
+
+/// The select items and the condition of a query over the rows of an export.
+type Over = (Vec<SelectItem>, Option<Expr>);
 
 /// A running export.
 struct ExportJob<'a> {
     shared: &'a Shared,
     identity: &'a Identity,
     settings: &'a Arc<Mutex<Settings>>,
-    target: &'a str,
+    export: &'a Export,
     store: Arc<dyn ObjectStore>,
     dir: Path,
     manifest: Manifest,
@@ -254,7 +162,7 @@ pub(crate) async fn run(
         Err(error) => return Err(failed(error)),
     };
     let requested = Manifest {
-        query: export.query.clone(),
+        query: export.text.clone(),
         format: export.format,
         partition_by: export.partition_by.clone(),
         as_of: None,
@@ -279,13 +187,12 @@ pub(crate) async fn run(
             None => requested,
         },
     };
-    let mut job =
-        ExportJob { shared, identity, settings, target: &export.target, store, dir, manifest, fields: Vec::new() };
+    let mut job = ExportJob { shared, identity, settings, export, store, dir, manifest, fields: Vec::new() };
     if job.manifest.as_of.is_none() {
         job.manifest.files.clear();
         // In a transaction that holds a snapshot, the export reads that snapshot and cannot be resumed.
         let holds_snapshot = settings.lock().unwrap_or_else(PoisonError::into_inner).begin_query().is_some();
-        if !holds_snapshot || single(&export.query)?.as_of.is_some() {
+        if !holds_snapshot || export.as_of.is_some() {
             job.manifest.as_of = job.choose_as_of().await?;
         }
         job.write_manifest().await?;
@@ -304,9 +211,9 @@ impl ExportJob<'_> {
     /// Chooses the `AS OF` time of the export: the query's own, or else the current time. Returns `None` if the query
     /// reads a table without history.
     async fn choose_as_of(&self) -> Result<Option<String>, SqlError> {
-        let own = single(&self.manifest.query)?.as_of;
-        let moment = match &own {
-            Some(own) => Some(plan::time_of(own, self.shared.backend.now_ms())?),
+        let own = &self.export.as_of;
+        let moment = match own {
+            Some(own) => Some(time_of(own, self.shared.backend.now_ms())?),
             None => self.shared.backend.snapshot_time_ms(&self.identity.database).await?,
         };
         let Some(moment) = moment else { return Ok(None) };
@@ -319,23 +226,22 @@ impl ExportJob<'_> {
         Ok(Some(moment))
     }
 
-    /// Plans the query at `as_of`. If `over` is given, plans that outer query instead, with the export's query in place
-    /// of its `{}`.
-    async fn plan(&self, over: Option<&str>, as_of: Option<&str>) -> Result<(Parsed, Planned), SqlError> {
-        let mut piece = single(&self.manifest.query)?;
-        if let Some(over) = over {
-            piece = single(&over.replace("{}", &format!("({}) AS copied", piece.text)))?;
+    /// Plans the query at `as_of`. If `over` is given, plans these items and this condition over its rows instead.
+    async fn plan(&self, over: Option<Over>, as_of: Option<&str>) -> Result<(Parsed, Planned), SqlError> {
+        let is_whole = over.is_none();
+        let mut query = self.export.query.clone();
+        if let Some((items, filter)) = over {
+            query = trees::select(items, trees::only(trees::derived(query, "copied", &[])), filter);
         }
-        piece.as_of = as_of.map(str::to_owned);
-        let parsed = plan::parse(&piece)?;
+        let parsed = Parsed::of(query)?.read_at(as_of.map(str::to_owned))?;
         let planned = plan::plan(self.shared, self.identity, self.settings, &parsed, true).await?;
-        if over.is_none() {
+        if is_whole {
             planned.check_complete()?;
         }
         Ok((parsed, planned))
     }
 
-    async fn rows(&self, over: Option<&str>) -> Result<SendableRecordBatchStream, SqlError> {
+    async fn rows(&self, over: Option<Over>) -> Result<SendableRecordBatchStream, SqlError> {
         let (_, planned) = self.plan(over, self.manifest.as_of.as_deref()).await?;
         plan::execute(self.shared, planned).await
     }
@@ -353,7 +259,7 @@ impl ExportJob<'_> {
             let rows = self.rows(None).await?;
             return self.file(format!("part-0.{}", self.manifest.format), rows).await;
         };
-        let column = format!("\"{}\"", column.replace('"', "\"\""));
+        let matching = |condition: Expr| Some((vec![trees::wildcard()], Some(condition)));
         for day in self.days(&column).await? {
             let date = DateTime::from_timestamp_millis(day * DAY_MS).unwrap_or_default();
             let next = date + chrono::Duration::days(1);
@@ -362,15 +268,22 @@ impl ExportJob<'_> {
                 continue;
             }
             // Days are in UTC, whatever the session's time zone is.
-            let (prefix, offset) = if sql == Type::TimestampTz { ("TIMESTAMPTZ", "+00") } else { ("TIMESTAMP", "") };
-            let at = |time: DateTime<Utc>| format!("{prefix} '{}{offset}'", time.format("%Y-%m-%d 00:00:00"));
-            let over = format!("SELECT * FROM {{}} WHERE {column} >= {} AND {column} < {}", at(date), at(next));
-            let rows = self.rows(Some(&over)).await?;
+            let (kind, offset) = if sql == Type::TimestampTz { (sql, "+00") } else { (Type::Timestamp, "") };
+            let compare = |op: BinaryOperator, time: DateTime<Utc>| {
+                let time = trees::text(&format!("{}{offset}", time.format("%Y-%m-%d 00:00:00")));
+                trees::binary(trees::column(&column), op, trees::cast(time, kind))
+            };
+            let in_day = trees::binary(
+                compare(BinaryOperator::GtEq, date),
+                BinaryOperator::And,
+                compare(BinaryOperator::Lt, next),
+            );
+            let rows = self.rows(matching(in_day)).await?;
             self.file(name, rows).await?;
         }
         // Rows with a null time go to Hive's default partition.
         let name = format!("date=__HIVE_DEFAULT_PARTITION__/part-0.{}", self.manifest.format);
-        let rows = self.rows(Some(&format!("SELECT * FROM {{}} WHERE {column} IS NULL"))).await?;
+        let rows = self.rows(matching(Expr::IsNull(Box::new(trees::column(&column))))).await?;
         self.file(name, rows).await
     }
 
@@ -395,7 +308,8 @@ impl ExportJob<'_> {
 
     /// Returns the range of days that the rows span, in days since the Unix epoch.
     async fn days(&self, column: &str) -> Result<std::ops::Range<i64>, SqlError> {
-        let mut rows = self.rows(Some(&format!("SELECT min({column}), max({column}) FROM {{}}"))).await?;
+        let bounds = ["min", "max"].map(|function| trees::call(function, vec![trees::column(column)]));
+        let mut rows = self.rows(Some((trees::numbered(bounds), None))).await?;
         let Some(batch) = rows.next().await.transpose()? else { return Ok(0..0) };
         let day = |index: usize| -> Result<Option<i64>, SqlError> {
             let times = cast(batch.column(index), &DataType::Timestamp(TimeUnit::Millisecond, None))?;
@@ -404,7 +318,7 @@ impl ExportJob<'_> {
         };
         let (Some(first), Some(last)) = (day(0)?, day(1)?) else { return Ok(0..0) };
         if last - first >= DAYS_MAX {
-            let message = format!("{column} spans {} days; the limit for one export is {DAYS_MAX}", last - first + 1);
+            let message = format!("{column:?} spans {} days; the limit for one export is {DAYS_MAX}", last - first + 1);
             return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
         }
         Ok(first..last + 1)
@@ -429,7 +343,7 @@ impl ExportJob<'_> {
         let fields: Vec<Field> = first.schema().fields().iter().zip(&self.fields).map(stored).collect();
         let schema = Arc::new(Schema::new(fields));
         let path = name.split('/').fold(self.dir.clone(), Path::join);
-        let is_local = !self.target.contains("://");
+        let is_local = !self.export.target.contains("://");
         let check_capacity = || if is_local { self.shared.backend.check_capacity() } else { Ok(()) };
         check_capacity()?;
         let mut file = File::open(self.manifest.format, self.store.clone(), path, schema.clone())?;
@@ -515,41 +429,5 @@ impl File {
             Self::Csv { mut out, .. } | Self::Ndjson(mut out) => out.shutdown().await.map_err(failed)?,
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(sql: &str) -> Export {
-        Export::parse(sql).unwrap().unwrap()
-    }
-
-    #[test]
-    fn copy_to_a_directory_is_distinguished_from_copy_to_stdout() {
-        for sql in ["copy (select 1) to stdout", "COPY events TO STDOUT (FORMAT csv)", "copy events from 'x'"] {
-            assert_eq!(Export::parse(sql), None, "{sql}");
-        }
-        let export = parsed("COPY (select ') to ' as a from events) TO 'daily' WITH (format CSV, partition_by \"at\")");
-        assert_eq!(export.query, "select ') to ' as a from events");
-        assert_eq!((export.target.as_str(), export.format), ("daily", Format::Csv));
-        assert_eq!(export.partition_by.as_deref(), Some("at"));
-        let table = parsed("copy galoo.nodes to 's3://bucket/nodes'");
-        assert_eq!((table.query.as_str(), table.format), ("SELECT * FROM galoo.nodes", Format::Parquet));
-    }
-
-    #[test]
-    fn invalid_export_options_are_rejected() {
-        for (options, code) in [
-            ("(format iceberg, partition_by a)", "0A000"),
-            ("(format xml)", "22023"),
-            ("(header true)", "0A000"),
-            ("(format)", "42601"),
-            ("csv", "42601"),
-        ] {
-            let refused = Export::parse(&format!("copy events to 'x' {options}")).unwrap();
-            assert_eq!(refused.unwrap_err().code, code, "{options}");
-        }
     }
 }

@@ -16,7 +16,7 @@ use galoo_proto::{
 };
 use galoo_query::{EVENT_COLUMNS, limits, spelled};
 
-use crate::{SqlError, statement::syntax_error};
+use crate::{SqlError, parse::syntax_error};
 
 /// The magnitude from which a double no longer holds every integer: 2^53.
 const EXACT_FLOAT_END: f64 = 9_007_199_254_740_992.0;

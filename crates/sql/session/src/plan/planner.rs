@@ -1,10 +1,13 @@
 //! Turns a parsed query into a logical plan over a read snapshot.
 //!
 //! A plain statement that fails on an unknown function or type is retried with the catalog, so a function missing from
-//! `catalog::CATALOG_WORDS` still works. A statement that refers to the catalog gets a context with the catalog
+//! the parser's `CATALOG_WORDS` still works. A statement that refers to the catalog gets a context with the catalog
 //! installed. If it also reads a game table, its rewritten form is used only if it cannot be planned as written.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    borrow::Cow,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use datafusion::{
     catalog::{CatalogProvider, MemoryCatalogProvider, MemorySchemaProvider},
@@ -26,8 +29,7 @@ use galoo_query::{
 
 use super::{
     SYSTEM,
-    coalesce::CoalesceOutcome,
-    parser::{Parsed, parse_rewritten, reads, reads_a_game, reads_only_state, time_of},
+    coalesce::{CoalesceOutcome, QueryKey},
     retry::Retry,
     single_player, warnings,
 };
@@ -36,8 +38,12 @@ use crate::{
     access::{Action, DENIED, Permission},
     backend::VERIFY_ROLLUP,
     catalog::PUBLIC,
+    parse::{
+        Parsed,
+        query::{catalog_form, reads, reads_a_game, reads_only_state, time_of},
+    },
     session::{Identity, Settings},
-    write::SessionWrites,
+    write::{SessionWrites, Writer},
 };
 use galoo_query::interrupt::interruptible;
 
@@ -120,7 +126,12 @@ async fn authorize_and_plan(
     };
 
     // The game's tables are missing from a context that hides them. Report the denial instead.
-    let planned = plan_visible(shared, identity, settings, parsed, runs, hides_game).await;
+    let resolved = if hides_game {
+        Cow::Borrowed(parsed)
+    } else {
+        Writer { shared, identity, settings }.resolve_query(parsed).await?
+    };
+    let planned = plan_visible(shared, identity, settings, &resolved, runs, hides_game).await;
     let planned = planned.map_err(|error| match denial {
         Some(denial) if error.code == sqlstate::UNDEFINED_TABLE || error.message.contains(VERIFY_ROLLUP) => denial,
         _ => error,
@@ -169,7 +180,7 @@ async fn plan_visible(
     // Coalesce before the snapshot is opened, so that it includes every write that preceded a waiting query. Private
     // tables and a transaction's snapshot make the result specific to this connection.
     let may_share = runs && reads_tables && !tables.is_private && !matches!(scope, SnapshotScope::Transaction(_));
-    let coalescing = match parsed.coalescing_key(identity, settings).filter(|_| may_share && !hides_game) {
+    let coalescing = match coalescing_key(parsed, identity, settings).filter(|_| may_share && !hides_game) {
         Some(key) => Some(shared.coalescer.admit(key).await),
         None => None,
     };
@@ -254,7 +265,7 @@ async fn plan_visible(
     {
         first_try = Ok(plan);
     }
-    let error = match warnings::with_cause(&session, &parsed.text, first_try).await {
+    let error = match warnings::with_cause(&session, written, first_try).await {
         Ok(plan) => return Ok(planned(session, plan)),
         Err(error) if [sqlstate::UNDEFINED_FUNCTION, sqlstate::UNDEFINED_OBJECT].contains(&error.code) => error,
         Err(error) => return Err(error),
@@ -266,9 +277,26 @@ async fn plan_visible(
     if let Ok(plan) = plan_statement(&session, written, parsed).await {
         return Ok(planned(session, plan));
     }
-    let Ok((rewritten, ..)) = parse_rewritten(&parsed.text) else { return Err(error) };
+    let Some(rewritten) = catalog_form(written) else { return Err(error) };
     let plan = plan_statement(&session, &rewritten, parsed).await.map_err(|_| error)?;
     Ok(planned(session, plan))
+}
+
+/// Returns the coalescing key, or `None` if concurrent executions of this query must not share a result.
+fn coalescing_key(parsed: &Parsed, identity: &Identity, settings: &Mutex<Settings>) -> Option<QueryKey> {
+    let text =
+        parsed.identity.as_deref().filter(|_| identity.is_game && parsed.as_of.is_none() && parsed.tag == "SELECT")?;
+    let settings = lock(settings);
+    Some(QueryKey {
+        // Sessions with one user name can have different keys, and so see different rows of the system tables.
+        user: format!("{}: {}", identity.access.principal(), identity.user),
+        database: identity.database.clone(),
+        text: text.to_owned(),
+        rewrites: settings.rewrites(),
+        time_zone: settings.time_zone(),
+        has_plain_times: settings.has_plain_times,
+        staleness: Some(settings.staleness()).filter(|staleness| !staleness.age_max.is_zero()),
+    })
 }
 
 fn lock(settings: &Mutex<Settings>) -> MutexGuard<'_, Settings> {
@@ -306,16 +334,13 @@ async fn plan_with_numbers(session: &Arc<SessionState>, statement: &Statement, p
     plan_statement(session, statement, parsed).await.ok()
 }
 
-/// A longer statement is planned on another thread, so that a timeout can interrupt it.
-const INLINE_BYTES_MAX: usize = 4 << 10;
-
 async fn plan_statement(
     session: &SessionState,
     statement: &Statement,
     parsed: &Parsed,
 ) -> Result<LogicalPlan, SqlError> {
     let statement = statement.clone();
-    let plan = if parsed.text.len() <= INLINE_BYTES_MAX {
+    let plan = if !parsed.is_large {
         semantics::plan_with_parameters(session, statement, &parsed.parameter_types).await?
     } else {
         let session = session.clone();

@@ -12,9 +12,10 @@ use datafusion::{
 use futures::{StreamExt, TryStreamExt, stream};
 use galoo_pgtypes::sqlstate;
 
-use super::{Planned, executor, parser::Parsed, plan};
+use super::{Planned, executor, plan};
 use crate::{
     Shared, SqlError,
+    parse::Parsed,
     session::{Identity, Settings},
 };
 

@@ -58,8 +58,6 @@ fn relation_count(statement: &Statement) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::sql::sqlparser::{dialect::PostgreSqlDialect, parser::Parser};
-
     use super::*;
 
     #[test]
@@ -78,7 +76,7 @@ mod tests {
             ("select * from guilds where player_id = 'guild:1'", true),
             ("select * from a_view where player_id = 'a'", false),
         ] {
-            let statement = Parser::parse_sql(&PostgreSqlDialect {}, sql).expect("parses").remove(0);
+            let statement = Statement::Query(crate::parse::stored_query(sql).unwrap());
             assert_eq!(reads_one_player(&statement, &|name: &str| name == "guilds"), expected, "{sql}");
         }
     }

@@ -4,6 +4,7 @@ use datafusion::{
     execution::{SendableRecordBatchStream, SessionState},
     logical_expr::LogicalPlan,
     physical_plan::stream::RecordBatchStreamAdapter,
+    sql::sqlparser::ast::Statement,
 };
 use futures::{FutureExt, StreamExt, future, stream};
 use galoo_pgtypes::sqlstate;
@@ -64,10 +65,10 @@ pub(super) fn after_last_row(
     Box::pin(RecordBatchStreamAdapter::new(schema, rows.chain(end)))
 }
 
-/// Extends a planning error about text with the properties in `sql` that are text although they hold numbers.
+/// Extends a planning error about text with the properties in `statement` that are text although they hold numbers.
 pub(super) async fn with_cause(
     session: &SessionState,
-    sql: &str,
+    statement: &Statement,
     planned: Result<LogicalPlan, SqlError>,
 ) -> Result<LogicalPlan, SqlError> {
     let mut error = match planned {
@@ -76,7 +77,7 @@ pub(super) async fn with_cause(
     };
     let message = error.message.to_ascii_lowercase();
     if ["text", "utf8", "string"].iter().any(|name| message.contains(name)) {
-        for cause in type_warnings::of_text(session, sql).await {
+        for cause in type_warnings::of_text(session, statement).await {
             error.message = format!("{}; {cause}", error.message);
         }
     }

@@ -64,7 +64,7 @@ pub(super) const BUILTIN_SETTINGS: &[BuiltinSetting] = &[
     fixed("max_index_keys", "32"),
     fixed("password_encryption", "scram-sha-256"),
     free("row_security", "on"),
-    free(SEARCH_PATH, "\"$user\", public"),
+    free(SEARCH_PATH, "public"),
     fixed("server_encoding", "UTF8"),
     fixed("server_version", SERVER_VERSION),
     fixed("server_version_num", "160000"),

@@ -11,7 +11,7 @@ use std::{
 use galoo_pgtypes::sqlstate;
 
 use super::{Identity, SavedZone, Settings, TransactionState};
-use crate::{Shared, SqlError, access::Access, statement::Kind, write::Writer};
+use crate::{Shared, SqlError, access::Access, parse::Kind, write::Writer};
 
 /// Maximum number of [`Savepoint`]s. A further one replaces the oldest.
 const SAVEPOINTS_MAX: usize = 1_000;

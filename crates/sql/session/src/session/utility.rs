@@ -13,9 +13,9 @@ use galoo_query::Ddl;
 use super::{Scope, Session, SessionObjects, TransactionState, other_role};
 use crate::{
     Shared, SqlError,
-    access::{run_command, without_quoted_secret},
+    access::run_command,
     backend::define_error,
-    statement::{Kind, Modes},
+    parse::{Kind, Modes, Statement},
     write::read_only_transaction,
 };
 
@@ -162,7 +162,7 @@ impl Session {
             }
 
             Kind::Refused(error) => return Err(error.clone()),
-            Kind::Query
+            Kind::Query(_)
             | Kind::Write(_)
             | Kind::Prepare(_)
             | Kind::Execute(_)
@@ -181,20 +181,22 @@ impl Session {
         &mut self,
         shared: &Shared,
         pending: PendingCommand,
-        kind: &Kind,
-        text: &str,
+        statement: &Statement,
     ) -> Result<String, SqlError> {
+        let statement = Box::pin(self.writer(shared).resolve_views(statement)).await?;
+        let kind = &statement.kind;
+
         // A view joins a transaction that has changed tables or definitions.
         if pending.may_miss_lookups
             && let Kind::Define(define) = kind
-            && let Ddl::View(statement, _) = &define.ddl
+            && let Ddl::View(view, _) = &define.ddl
         {
             let zone = self.lock_settings().time_zone();
             define.ddl.check(&self.identity.database, &zone).map_err(define_error)?;
-            let tag = self.writer(shared).define_view(statement.clone()).await;
-            return tag.map(str::to_owned).map_err(|error| without_quoted_secret(error, text));
+            let tag = self.writer(shared).define_view(view.clone()).await;
+            return tag.map(str::to_owned).map_err(|error| statement.redact(error));
         }
-        let result = run_command(shared, &self.identity, &self.settings, kind, text).await;
+        let result = run_command(shared, &self.identity, &self.settings, &statement).await;
         let tag = result.map_err(|error| {
             if pending.may_miss_lookups && [sqlstate::UNDEFINED_TABLE, sqlstate::UNDEFINED_COLUMN].contains(&error.code)
             {

@@ -24,7 +24,7 @@ const SIZED_SCALE_MAX: i8 = 18;
 pub(super) type Datum<'a> = (Value<'a>, Type);
 
 /// Returns the Arrow type in which a column of a type is stored.
-pub(super) fn storage_type(kind: Type) -> DataType {
+pub(crate) fn storage_type(kind: Type) -> DataType {
     match kind {
         Type::Bool => DataType::Boolean,
         Type::Int2 => DataType::Int16,
@@ -45,7 +45,7 @@ pub(super) fn storage_type(kind: Type) -> DataType {
 }
 
 /// Returns the field of a nullable column.
-pub(super) fn field(name: &str, kind: Type, data_type: DataType) -> Field {
+pub(crate) fn field(name: &str, kind: Type, data_type: DataType) -> Field {
     let marker = matches!(kind, Type::Json | Type::Jsonb).then(|| (TYPE_KEY.to_owned(), kind.to_string()));
     Field::new(name, data_type, true).with_metadata(marker.into_iter().collect::<HashMap<_, _>>())
 }

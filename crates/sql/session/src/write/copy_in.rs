@@ -11,9 +11,9 @@ use super::{
     records::{self, Scanner, malformed},
     run::Run,
     state::{EVENTS_BYTES_MAX, State},
-    syntax::Name,
     unsupported,
 };
+use crate::parse::write::Name;
 use crate::{
     SqlError,
     copy::{Copy, Format},

@@ -8,6 +8,7 @@ use datafusion::arrow::{
     compute::cast as cast_array,
     datatypes::{DataType, Int64Type, TimeUnit, TimestampMillisecondType},
 };
+use datafusion::sql::sqlparser::ast::Query;
 use futures::TryStreamExt;
 use galoo_node::EventChange;
 use galoo_pgtypes::{Type, sqlstate};
@@ -19,15 +20,17 @@ use super::{
     insert::kinds_of,
     memory::Charge,
     replacement::EventUpdate,
-    run::{EVENTS, Found, Run, not_writable, quoted},
+    run::{EVENTS, Found, Run, not_writable},
     state::{EVENT_BYTES, EVENTS_BYTES_MAX},
-    syntax::{Change, Name},
     unsupported,
     visible::Entries,
 };
 use crate::{
     SnapshotScope, SqlError,
     access::{Action, DENIED, Permission},
+    catalog::PUBLIC,
+    parse::write::{Change, Name},
+    trees,
 };
 
 /// The columns that identify an event. They come first in the query.
@@ -97,7 +100,7 @@ impl Run<'_> {
         &self,
         change: &Change,
         runs: bool,
-    ) -> Result<(String, Option<EventUpdate>), SqlError> {
+    ) -> Result<(Query, Option<EventUpdate>), SqlError> {
         let verb = if change.assignments.is_empty() { "DELETE" } else { "UPDATE" };
         let Some(filter) = &change.filter else {
             let hint = "add a WHERE clause; to change all events, write WHERE true";
@@ -112,32 +115,32 @@ impl Run<'_> {
                 .with_hint("only event_type and properties can change; insert new events and delete the old ones"));
         }
 
-        let alias = quoted(&change.alias);
-        let mut items: Vec<_> = KEY_COLUMNS.iter().map(|name| format!("{alias}.{name}")).collect();
+        let mut items = Vec::from(KEY_COLUMNS.map(|name| trees::qualified(&change.alias, name)));
         let mut columns = None;
         if !change.assignments.is_empty() {
             let names: Vec<String> = change.assignments.iter().map(|(name, _)| name.clone()).collect();
             let schema = self.event_schema(&names).await?;
             let update = EventUpdate::new(change, &schema, runs, self.writer)?;
-            items.extend(update.items.iter().enumerate().map(|(at, item)| format!("{item} AS \"galoo {at}\"")));
+            items.extend(update.items.iter().cloned());
             columns = Some(update);
         }
 
         // The schema keeps a query of the `WITH` clause from taking the table's place.
-        let others = change.from.as_ref().map(|from| format!(", {from}")).unwrap_or_default();
-        Ok((format!("SELECT {} FROM public.{EVENTS} AS {alias}{others} WHERE ({filter})", items.join(", ")), columns))
+        let mut from = trees::only(trees::table(&[PUBLIC, EVENTS], Some(&change.alias)));
+        from.extend(change.from.iter().cloned());
+        Ok((trees::select(trees::numbered(items), from, Some(filter.as_ref().clone())), columns))
     }
 
     /// Chooses the events of a correction, leaves it to the commit, and returns their number.
     pub(super) async fn correct(&self, change: &Change) -> Result<usize, SqlError> {
-        let (sql, columns) = self.correction_query(change, true).await?;
+        let (query, columns) = self.correction_query(change, true).await?;
         let backend = self.writer.backend()?;
         let name = &self.writer.identity.database;
 
         // Sequence numbers are valid only in the game that the query reads, which a restore can replace. A
         // transaction's snapshot may be older than this statement.
         let mut game = backend.begin_correction(name).await?;
-        let planned = self.plan_change(&sql, Entries::new()).await?;
+        let planned = self.plan_change(query, Entries::new()).await?;
         if let SnapshotScope::Transaction(snapshot) = self.writer.scope()
             && let Some(view) = snapshot.0.get().and_then(|views| views.first())
         {

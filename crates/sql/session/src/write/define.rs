@@ -6,18 +6,24 @@ use galoo_pgtypes::sqlstate;
 
 use super::{
     TEMP_SCHEMA,
-    constants::with_exact_constants,
     convert::stored_field,
-    create::{Contents, Create},
     definition::{Definition, Key, KeyKind, Rule},
-    indexes::syntax::CreateIndex,
     insert::Loader,
     run::{Found, Handle, Run},
-    syntax::Name,
     table::Table,
     unsupported,
 };
-use crate::{SqlError, catalog::PUBLIC, plan::Planned};
+use crate::{
+    SqlError,
+    catalog::PUBLIC,
+    parse::write::{
+        Name,
+        create::{Contents, Create},
+        indexes::CreateIndex,
+    },
+    plan::Planned,
+    trees::with_exact_constants,
+};
 
 /// Maximum number of temporary tables of a connection.
 const TEMP_TABLES_MAX: usize = 100;
@@ -81,8 +87,9 @@ impl Run<'_> {
     ) -> Result<(Definition, Option<Planned>), SqlError> {
         Ok(match contents {
             Contents::Columns(definition) => (definition.clone(), None),
-            Contents::Query { text, names, has_data } => {
-                let (planned, columns) = self.plan_query(&with_exact_constants(text)?, runs && *has_data).await?;
+            Contents::Query { query, names, has_data } => {
+                let (planned, columns) =
+                    self.plan_query(with_exact_constants(query.as_ref().clone()), runs && *has_data).await?;
                 if names.len() > columns.fields.len() {
                     return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "too many column names were specified"));
                 }

@@ -16,25 +16,25 @@ const KEYS_MAX: usize = 16;
 
 /// A table's columns and constraints. `NOT NULL` is the nullability of a field.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Definition {
-    pub(super) schema: SchemaRef,
-    pub(super) constraints: Constraints,
+pub(crate) struct Definition {
+    pub(crate) schema: SchemaRef,
+    pub(crate) constraints: Constraints,
 }
 
 /// The parts of a definition that an Arrow schema lacks. A lookup table stores them as JSON.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Constraints {
+pub(crate) struct Constraints {
     /// One rule per column.
-    pub(super) rules: Vec<Rule>,
-    pub(super) keys: Vec<Key>,
+    pub(crate) rules: Vec<Rule>,
+    pub(crate) keys: Vec<Key>,
     /// The position of the column whose player's erasure removes a row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) player_column: Option<usize>,
+    pub(crate) player_column: Option<usize>,
 }
 
 impl Constraints {
     /// Returns the keys as the catalog shows them.
-    pub(super) fn unique_keys(&self) -> Vec<UniqueKey> {
+    pub(crate) fn unique_keys(&self) -> Vec<UniqueKey> {
         let shown = |key: &Key| {
             let kind = key.kind.unwrap_or_else(|| KeyKind::of_default_name(&key.name));
             UniqueKey {
@@ -48,7 +48,7 @@ impl Constraints {
     }
 
     /// Returns the column names of the first key that identifies every row, or none.
-    pub(super) fn primary_key(&self, schema: &Schema) -> Vec<String> {
+    pub(crate) fn primary_key(&self, schema: &Schema) -> Vec<String> {
         let key = self.keys.iter().find(|key| key.columns.iter().all(|at| !schema.field(*at).is_nullable()));
         key.map(|key| key.columns.iter().map(|at| schema.field(*at).name().clone()).collect()).unwrap_or_default()
     }
@@ -56,33 +56,33 @@ impl Constraints {
 
 /// The default and the length limit of a column.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Rule {
+pub(crate) struct Rule {
     /// The text of the `DEFAULT` expression.
-    pub(super) default: Option<String>,
+    pub(crate) default: Option<String>,
     /// The maximum number of characters.
-    pub(super) length: Option<u32>,
+    pub(crate) length: Option<u32>,
     /// Whether the type is `char(n)`, whose trailing spaces are removed.
-    pub(super) is_char: bool,
+    pub(crate) is_char: bool,
     /// The fractional digits to which a time is rounded, if fewer than six.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) precision: Option<u32>,
+    pub(crate) precision: Option<u32>,
 }
 
 /// A primary key or unique constraint.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Key {
-    pub(super) name: String,
+pub(crate) struct Key {
+    pub(crate) name: String,
     /// The positions of its columns.
-    pub(super) columns: Vec<usize>,
+    pub(crate) columns: Vec<usize>,
     /// It is `None` in a table that an earlier version stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) kind: Option<KeyKind>,
+    pub(crate) kind: Option<KeyKind>,
 }
 
 /// How a key was declared. Only the catalog distinguishes the kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum KeyKind {
+pub(crate) enum KeyKind {
     Primary,
     Unique,
     Index,
@@ -100,7 +100,7 @@ impl KeyKind {
 }
 
 /// Fails with 42701 if a column is named twice.
-pub(super) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<(), SqlError> {
+pub(crate) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<(), SqlError> {
     let mut seen = HashSet::new();
     match names.into_iter().find(|name| !seen.insert(*name)) {
         Some(name) => {
@@ -112,7 +112,7 @@ pub(super) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a String>) ->
 
 impl Definition {
     /// Creates a definition without keys.
-    pub(super) fn new(fields: Vec<Field>, rules: Vec<Rule>) -> Result<Self, SqlError> {
+    pub(crate) fn new(fields: Vec<Field>, rules: Vec<Rule>) -> Result<Self, SqlError> {
         if !(1..=COLUMNS_MAX).contains(&fields.len()) {
             let message = format!("a table must have 1 to {COLUMNS_MAX} columns, but this one has {}", fields.len());
             return Err(SqlError::new(sqlstate::TOO_MANY_COLUMNS, message));
@@ -122,7 +122,7 @@ impl Definition {
         Ok(Self { schema: Arc::new(Schema::new(fields)), constraints })
     }
 
-    pub(super) fn add_key(&mut self, key: Key) -> Result<(), SqlError> {
+    pub(crate) fn add_key(&mut self, key: Key) -> Result<(), SqlError> {
         if self.constraints.keys.len() >= KEYS_MAX {
             return Err(SqlError::new(
                 sqlstate::PROGRAM_LIMIT_EXCEEDED,
@@ -134,7 +134,7 @@ impl Definition {
     }
 
     /// Returns the positions of the named columns.
-    pub(super) fn positions(&self, table: &str, names: &[String]) -> Result<Vec<usize>, SqlError> {
+    pub(crate) fn positions(&self, table: &str, names: &[String]) -> Result<Vec<usize>, SqlError> {
         check_distinct(names)?;
         let missing = |name: &str| format!("column \"{name}\" of relation \"{table}\" does not exist");
         names

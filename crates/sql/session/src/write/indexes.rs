@@ -3,8 +3,6 @@
 //! Both take effect at once, outside any transaction. An index on an event property has no name of its own, so SQL
 //! calls it `events_PROPERTY_idx`.
 
-pub(super) mod syntax;
-
 use std::{sync::Arc, time::Duration};
 
 use galoo_node::{Catalog, NodeError};
@@ -16,16 +14,18 @@ use galoo_proto::{
 use galoo_query::{StateTable, property_name};
 use tokio::time::sleep;
 
-use self::syntax::{CreateIndex, IndexKey};
 use super::{
     jobs::{STATE, failed},
     run::Run,
-    syntax::Name,
     unsupported,
 };
 use crate::{
     SessionRequest, SqlError,
     access::{self, DENIED, Permission},
+    parse::write::{
+        Name,
+        indexes::{CreateIndex, IndexKey},
+    },
 };
 
 /// The text before and after the property in the name of its index.

@@ -9,23 +9,31 @@ use datafusion::{
         datatypes::{DataType, Field, Schema, SchemaRef},
     },
     common::ScalarValue,
+    sql::sqlparser::ast::Query,
 };
 use futures::{FutureExt, TryStreamExt};
 use galoo_pgtypes::{Type, Value, Zone, parse, sqlstate};
 
 use super::{
-    constants::with_exact_constants,
     convert::{self, Datum, assign, datum, limited, scalar},
     events::{self, DEFAULT_COLUMNS, EventColumns},
     large::PartWriter,
     memory::Charge,
     run::{EVENTS, Handle, Run},
-    syntax::{Cell, Conflict, Name, Source},
     table::{TABLE_BYTES_MAX, batch_of, bytes_of, too_large},
     unsupported,
     visible::Entries,
 };
-use crate::{SessionRequest, SqlError, plan::Planned, scalars::array_of, statement::syntax_error};
+use crate::{
+    SessionRequest, SqlError,
+    parse::{
+        syntax_error,
+        write::{Cell, Conflict, Name, Source},
+    },
+    plan::Planned,
+    scalars::array_of,
+    trees,
+};
 
 /// The number of `VALUES` expressions that one query evaluates.
 const EXPRESSIONS_PER_QUERY: usize = 256;
@@ -187,26 +195,21 @@ impl Loader {
     }
 
     /// Returns the queries that evaluate the expressions among `rows`, in order.
-    fn queries(&self, rows: &[Vec<Cell>], has_parameters: bool) -> Result<Vec<String>, SqlError> {
+    fn queries(&self, rows: &[Vec<Cell>], has_parameters: bool) -> Result<Vec<Query>, SqlError> {
         let mut items = Vec::new();
         let is_table = matches!(self.sink, Sink::Table(..));
         for (at, cell) in rows.iter().flat_map(|row| row.iter().enumerate()) {
-            let item = match self.resolved(cell, at)?.as_ref() {
-                Cell::Expression(text) => cast(text, self.kind(at).filter(|_| is_table)),
-                Cell::Parameter(name) if has_parameters => cast(name, self.kind(at)),
+            let cell = self.resolved(cell, at)?;
+            // `ColumnBuilder::push` checks JSON and lengths after the cast.
+            let kind = match *cell {
+                Cell::Expression(_) => self.kind(at).filter(|_| is_table),
+                Cell::Parameter(_) if has_parameters => self.kind(at),
                 _ => continue,
             };
-            items.push(format!("{item} AS \"galoo {}\"", items.len()));
+            items.push(trees::assigned(cell.to_expr(), kind));
         }
-        Ok(items.chunks(EXPRESSIONS_PER_QUERY).map(|items| format!("SELECT {}", items.join(", "))).collect())
-    }
-}
-
-/// Returns SQL that casts an expression to a column's type. [`ColumnBuilder::push`] then checks JSON and lengths.
-pub(super) fn cast(expression: &str, kind: Option<Type>) -> String {
-    match kind {
-        Some(kind) => format!("CAST(({expression}) AS {kind})"),
-        None => format!("({expression})"),
+        let query = |items: &[_]| trees::select(trees::numbered(items.to_vec()), Vec::new(), None);
+        Ok(items.chunks(EXPRESSIONS_PER_QUERY).map(query).collect())
     }
 }
 
@@ -262,16 +265,16 @@ impl Run<'_> {
         names: &[String],
         source: &Source,
         conflict: Option<&Conflict>,
-    ) -> Result<Vec<(String, Entries)>, SqlError> {
+    ) -> Result<Vec<(Query, Entries)>, SqlError> {
         let mut loader = self.loader(table, names, "INSERT").await?;
-        let texts = match source {
+        let sources = match source {
             Source::Values(rows) => {
                 loader.fit(rows.first().map_or(0, Vec::len))?;
                 loader.queries(rows, true)?
             }
-            Source::Query(text) => vec![text.clone()],
+            Source::Query(query) => vec![query.as_ref().clone()],
         };
-        let mut queries: Vec<_> = texts.into_iter().map(|text| (text, Entries::new())).collect();
+        let mut queries: Vec<_> = sources.into_iter().map(|query| (query, Entries::new())).collect();
         if let (Sink::Table(handle, _), Some(change)) =
             (&loader.sink, conflict.and_then(|clause| clause.update.as_ref()))
         {
@@ -295,21 +298,20 @@ impl Run<'_> {
         self.begin_load(&mut loader).await?;
         match source {
             Source::Values(rows) => self.load_values(&mut loader, rows).await?,
-            Source::Query(text) => {
-                let planned = self.plan_source(&mut loader, text).await?;
+            Source::Query(query) => {
+                let planned = self.plan_source(&mut loader, query).await?;
                 self.load(&mut loader, planned).await?;
             }
         }
         self.finish(loader, conflict).await
     }
 
-    async fn plan_source(&self, loader: &mut Loader, text: &str) -> Result<Planned, SqlError> {
-        let exact = matches!(loader.sink, Sink::Table(..)).then(|| with_exact_constants(text)).transpose()?;
-        let text = exact.as_deref().unwrap_or(text);
-        let (planned, columns) = self.plan_query(text, true).await?;
+    async fn plan_source(&self, loader: &mut Loader, query: &Query) -> Result<Planned, SqlError> {
+        let is_table = matches!(loader.sink, Sink::Table(..));
+        let source = || if is_table { trees::with_exact_constants(query.clone()) } else { query.clone() };
+        let (planned, columns) = self.plan_query(source(), true).await?;
         loader.fit(columns.fields.len())?;
         // Only the planner knows whether a `Float64` is a `numeric` or a `double precision`, which round differently.
-        let is_table = matches!(loader.sink, Sink::Table(..));
         let rounded = |at: usize| {
             let is_float = is_table && *columns.fields[at].data_type() == DataType::Float64;
             loader.kind(at).filter(|kind| is_float && matches!(kind, Type::Int2 | Type::Int4 | Type::Int8))
@@ -320,18 +322,17 @@ impl Run<'_> {
         }
         drop(planned);
         let names: Vec<_> = (0..kinds.len()).map(|at| format!("c{at}")).collect();
-        let items: Vec<_> =
-            names.iter().zip(kinds).map(|(name, kind)| format!("{} AS {name}", cast(name, kind))).collect();
-        let sql = format!("SELECT {} FROM ({text}) AS source ({})", items.join(", "), names.join(", "));
-        Ok(self.plan_query(&sql, true).await?.0)
+        let items = names.iter().zip(kinds).map(|(name, kind)| trees::assigned(trees::column(name), kind));
+        let from = trees::only(trees::derived(source(), "source", &names));
+        Ok(self.plan_query(trees::select(trees::numbered(items), from, None), true).await?.0)
     }
 
     async fn load_values(&self, loader: &mut Loader, rows: &[Vec<Cell>]) -> Result<(), SqlError> {
         loader.fit(rows.first().map_or(0, Vec::len))?;
         let mut computed: Vec<(ArrayRef, Type)> = Vec::new();
         let mut charge = Charge::default();
-        for sql in loader.queries(rows, false)? {
-            let (planned, _) = self.plan(&sql, Entries::new(), true).await?;
+        for query in loader.queries(rows, false)? {
+            let (planned, _) = self.plan(query, Entries::new(), true).await?;
             let kinds = kinds_of(planned.plan.schema().as_arrow())?;
             let mut stream = self.stream(planned).await?;
             let mut count = 0;
@@ -432,9 +433,10 @@ impl Run<'_> {
             (0..rows).try_for_each(|_| builder.push(value.clone(), &self.zone))?;
             return builder.take();
         }
-        let value = cast(default.unwrap_or("NULL"), Some(builder.kind));
-        let sql = format!("SELECT {value} FROM generate_series(1, {rows})");
-        let (planned, _) = self.plan(&sql, Entries::new(), true).await?;
+        let series = trees::table_function("generate_series", vec![trees::number(1), trees::number(rows)]);
+        let value = trees::assigned(cell.to_expr(), Some(builder.kind));
+        let query = trees::select(trees::numbered([value]), trees::only(series), None);
+        let (planned, _) = self.plan(query, Entries::new(), true).await?;
         let kind = convert::type_of(planned.plan.schema().field(0))?;
         let mut stream = self.stream(planned).await?;
         while let Some(batch) = stream.try_next().await? {

@@ -8,7 +8,6 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `syntax` | parsing |
 //! | `compile`, `split` | the selection query and the job's program; the parts of an expression that each evaluates |
 //! | `submit` | the selection and the start |
 //! | `evaluate`, `cells` | the write of a row; conversions between cells and SQL values |
@@ -22,10 +21,10 @@ mod evaluate;
 mod runner;
 mod split;
 mod submit;
-pub(super) mod syntax;
 
 use std::{sync::Arc, time::Duration};
 
+use datafusion::sql::sqlparser::ast::Query;
 use galoo_node::{GameJobs, Node, NodeError};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
@@ -37,21 +36,21 @@ use galoo_storage::view::JobCursor;
 use tokio::time::sleep;
 
 pub(super) use self::compile::STATE;
+use self::compile::Statement;
 pub use self::runner::run_jobs;
-use self::{
-    compile::Statement,
-    syntax::{Control, JobDefinition},
-};
 use super::{
     TEMP_SCHEMA,
     run::{Found, Run},
-    syntax::{Action, Name},
     uncommitted_events, unsupported,
 };
 use crate::{
     SqlError,
     access::{self, DENIED, Permission},
     backend::sql_error,
+    parse::write::{
+        Action, Name,
+        jobs::{Control, JobDefinition},
+    },
 };
 
 const PLAYERS: &str = "players";
@@ -250,9 +249,9 @@ impl Run<'_> {
     }
 
     /// Returns a query with the parameters of a change of player state.
-    pub(super) async fn describe_job(&self, action: &Action) -> Result<String, SqlError> {
+    pub(super) async fn describe_job(&self, action: &Action) -> Result<Query, SqlError> {
         let statement = self.job_statement(action).await?;
-        Ok(self.compile(&statement, Program::default()).await?.described)
+        Ok(self.compile(&statement, Program::default()).await?.1)
     }
 
     /// Submits and audits a job. Returns `None` if its name is taken.
@@ -268,7 +267,7 @@ impl Run<'_> {
         {
             let is_same = match job.fingerprint {
                 0 => job.summary == galoo_proto::job::truncated(&statement.summary()),
-                stored => stored == self.fingerprint(statement),
+                stored => stored == self.fingerprint(definition),
             };
             let taken = |code, difference: &str| {
                 let error = SqlError::new(code, format!("job \"{name}\" already exists, {difference}"));

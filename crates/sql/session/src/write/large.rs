@@ -16,12 +16,10 @@ use galoo_storage::large_table::encode_blocks;
 use super::{
     Writer,
     convert::type_of,
-    create::Create,
     definition::Definition,
     insert::{ColumnBuilder, Loader, Sink, kinds_of},
     memory::Charge,
-    run::{Handle, Run, quoted},
-    syntax::Conflict,
+    run::{Handle, Run},
     table::{Part, Table, bytes_of},
     unsupported,
     visible::{Entries, Entry},
@@ -31,6 +29,10 @@ use crate::{
     access::{Action, Permission},
     backend::sql_error,
     plan::Planned,
+};
+use crate::{
+    parse::write::{Conflict, create::Create},
+    trees,
 };
 
 /// The setting that declares the player column of the tables that the connection creates.
@@ -268,7 +270,7 @@ impl Run<'_> {
 
     async fn plan_parts(&self, handle: &Handle, parts: Vec<Part>) -> Result<Planned, SqlError> {
         let scratch = Entries::from([(SOURCE.to_owned(), Entry::Large(handle.definition.schema.clone(), parts))]);
-        Ok(self.plan(&format!("SELECT * FROM {}", quoted(SOURCE)), scratch, true).await?.0)
+        Ok(self.plan(trees::select_all(trees::table(&[SOURCE], None)), scratch, true).await?.0)
     }
 
     /// Keeps a table's record small and its scans fast, by rewriting parts if necessary.

@@ -11,20 +11,24 @@ use datafusion::arrow::{
     compute::{cast as cast_array, filter_record_batch, take_record_batch},
     datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, UInt64Type},
 };
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Join, JoinConstraint, JoinOperator, Query};
 use futures::{FutureExt, TryStreamExt};
 use galoo_pgtypes::sqlstate;
 use galoo_storage::large_table::{RowSet, split_row_id};
 
 use super::{
     convert::{self, datum},
-    insert::{ColumnBuilder, Loader, cast, kinds_of},
+    insert::{ColumnBuilder, Loader, kinds_of},
     large::part_error,
-    run::{Handle, Run, quoted},
-    syntax::{Change, Conflict},
+    run::{Handle, Run},
     table::{Collision, batch_of},
     visible::{Entries, Entry},
 };
-use crate::SqlError;
+use crate::{
+    SqlError,
+    parse::write::{Cell, Change, Conflict},
+    trees,
+};
 
 /// The scratch table with the target's rows.
 const TARGET: &str = "galoo target";
@@ -60,33 +64,31 @@ impl Handle {
     }
 
     /// Returns the query for the row numbers, the assigned values, and the current values of the columns `copied`.
-    fn query(&self, change: &Change, has_excluded: bool, copied: &[String]) -> Result<String, SqlError> {
-        let alias = quoted(&change.alias);
-        let row = quoted(ROW);
-        let mut sql = format!("SELECT {alias}.{row}");
+    fn query(&self, change: &Change, has_excluded: bool, copied: &[String]) -> Result<Query, SqlError> {
+        let own = |column: &str| trees::qualified(&change.alias, column);
+        let mut items = vec![own(ROW)];
         for (column, (_, value)) in self.assigned(change)?.into_iter().zip(&change.assignments) {
-            let value = value.as_deref().or(self.definition.constraints.rules[column].default.as_deref());
-            let kind = convert::type_of(self.definition.schema.field(column))?;
-            sql += &format!(", {} AS \"galoo {column}\"", cast(value.unwrap_or("NULL"), Some(kind)));
+            let value = match value {
+                Some(value) => value.clone(),
+                None => Cell::of_default(self.definition.constraints.rules[column].default.as_deref())?.to_expr(),
+            };
+            items.push(trees::assigned(value, Some(convert::type_of(self.definition.schema.field(column))?)));
         }
-        for (at, name) in copied.iter().enumerate() {
-            sql += &format!(", {alias}.{} AS \"galoo copy {at}\"", quoted(name));
-        }
-        sql += &format!(" FROM {} AS {alias}", quoted(TARGET));
+        items.extend(copied.iter().map(|name| own(name)));
+
+        let mut from = trees::only(trees::table(&[TARGET], Some(&change.alias)));
         if has_excluded {
-            sql += &format!(" JOIN {} AS excluded ON {alias}.{row} = excluded.{row}", quoted(EXCLUDED));
+            let is_same_row = trees::binary(own(ROW), BinaryOperator::Eq, trees::qualified("excluded", ROW));
+            let join_operator = JoinOperator::Join(JoinConstraint::On(is_same_row));
+            let relation = trees::table(&[EXCLUDED], Some("excluded"));
+            from[0].joins.push(Join { relation, global: false, join_operator });
         }
-        if let Some(from) = &change.from {
-            sql += &format!(", {from}");
-        }
-        if let Some(filter) = &change.filter {
-            sql += &format!(" WHERE ({filter})");
-        }
-        Ok(sql)
+        from.extend(change.from.iter().cloned());
+        Ok(trees::select(trees::numbered(items), from, change.filter.as_deref().cloned()))
     }
 
     /// Returns the query of a change, with empty scratch tables.
-    pub(super) fn described(&self, change: &Change, has_excluded: bool) -> Result<(String, Entries), SqlError> {
+    pub(super) fn described(&self, change: &Change, has_excluded: bool) -> Result<(Query, Entries), SqlError> {
         let empty = RecordBatch::new_empty(self.definition.schema.clone());
         let scratch = Entries::from([numbered(TARGET, &empty, &[])?, numbered(EXCLUDED, &empty, &[])?]);
         Ok((self.query(change, has_excluded, &[])?, scratch))
@@ -144,7 +146,7 @@ impl Run<'_> {
         }
 
         let scratch = Entries::from([(TARGET.to_owned(), Entry::Large(with_row_column(schema), parts.clone()))]);
-        let planned = self.plan_change(&handle.query(change, false, &copied)?, scratch).await?;
+        let planned = self.plan_change(handle.query(change, false, &copied)?, scratch).await?;
         let kinds = kinds_of(planned.plan.schema().as_arrow())?;
         let mut stream = self.stream(planned).await?;
         let mut affected = 0;
@@ -193,10 +195,10 @@ impl Run<'_> {
         excluded: Option<(String, Entry)>,
     ) -> Result<usize, SqlError> {
         let rows = self.read(handle)?.rows()?;
-        let sql = handle.query(change, excluded.is_some(), &[])?;
+        let query = handle.query(change, excluded.is_some(), &[])?;
         let all: Vec<u64> = (0..rows.num_rows() as u64).collect();
         let scratch: Entries = excluded.into_iter().chain([numbered(TARGET, &rows, &all)?]).collect();
-        let planned = self.plan_change(&sql, scratch).await?;
+        let planned = self.plan_change(query, scratch).await?;
         let kinds = kinds_of(planned.plan.schema().as_arrow())?;
         let builders = handle.assigned(change)?.into_iter().map(|column| ColumnBuilder::new(handle, column));
         let mut builders = builders.collect::<Result<Vec<_>, _>>()?;

@@ -10,31 +10,24 @@
 //! | `gear` | `0` | stored `gear` |
 //! | `CASE WHEN n > 1 THEN gear ELSE upper(name) END` | `CASE WHEN n > 1 THEN 0 ELSE 1 END` | stored `gear`, computed |
 
-use datafusion::{arrow::datatypes::Schema, sql::sqlparser::tokenizer::Token};
-use galoo_query::property_name;
+use std::ops::ControlFlow;
 
-use super::tokens::{Tokens, tokenize};
-use crate::SqlError;
+use datafusion::{
+    arrow::datatypes::Schema,
+    sql::sqlparser::ast::{
+        BinaryOperator, CaseWhen, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
+        helpers::attached_token::AttachedToken,
+    },
+};
+use galoo_query::{
+    property_name, spelled,
+    visit::{visit_expressions, visit_expressions_mut},
+};
+
+use crate::trees::{self, nested};
 
 /// Maximum nesting of parentheses and choices that is followed. A deeper expression counts as computed.
 const DEPTH_MAX: usize = 32;
-const CASE_KEYWORDS: [&str; 5] = ["case", "when", "then", "else", "end"];
-/// The words that are values unless they are quoted or qualified, even if a column has their name.
-const VALUE_KEYWORDS: [&str; 13] = [
-    "null",
-    "true",
-    "false",
-    "user",
-    "current_user",
-    "current_role",
-    "session_user",
-    "current_catalog",
-    "current_date",
-    "current_time",
-    "current_timestamp",
-    "localtime",
-    "localtimestamp",
-];
 
 /// The source of an expression's result in one event.
 #[derive(Debug, PartialEq)]
@@ -49,24 +42,28 @@ pub(super) enum Origin {
 #[derive(Debug)]
 pub(super) struct Trace {
     pub(super) origins: Vec<Origin>,
-    /// The SQL expression for an event's index in `origins`.
-    pub(super) selector: String,
+    /// The expression for an event's index in `origins`.
+    pub(super) selector: Expr,
     /// The properties of the updated event that the expression names, also in conditions.
     pub(super) reads: Vec<String>,
 }
 
 impl Trace {
     /// Traces an expression over the table `alias`, which has the columns `schema`.
-    pub(super) fn of(expression: &str, alias: &str, schema: &Schema) -> Result<Self, SqlError> {
-        let items = tokenize(expression)?;
-        let tokens = Tokens { source: expression, items: &items };
-        let mut tracer = Tracer { alias, schema, origins: Vec::new() };
+    pub(super) fn of(mut expr: Expr, alias: &str, schema: &Schema) -> Self {
+        let mut is_random = false;
+        let _ = visit_expressions_mut(&mut expr, |part| {
+            trees::qualify_subscripted(part);
+            is_random |= call(part, "random").is_some();
+            ControlFlow::<()>::Continue(())
+        });
 
         // The selector would draw other random numbers than the expression.
-        let selector = if has_call(tokens, "random") { tracer.computed(tokens) } else { tracer.selector(tokens, 0) };
+        let mut tracer = Tracer { alias, schema, origins: Vec::new() };
+        let selector = if is_random { tracer.computed(&expr) } else { tracer.selector(&expr, 0) };
 
-        let own = tracer.mentions(tokens).into_iter().filter(|(_, is_own)| *is_own);
-        Ok(Self { reads: own.map(|(name, _)| name).collect(), origins: tracer.origins, selector })
+        let own = tracer.mentions(&expr).into_iter().filter(|(_, is_own)| *is_own);
+        Self { reads: own.map(|(name, _)| name).collect(), origins: tracer.origins, selector }
     }
 }
 
@@ -78,145 +75,108 @@ struct Tracer<'a> {
 
 impl Tracer<'_> {
     /// Adds the origins of an expression, and returns its selector.
-    fn selector(&mut self, expression: Tokens<'_>, depth: usize) -> String {
+    fn selector(&mut self, expr: &Expr, depth: usize) -> Expr {
         if depth > DEPTH_MAX {
-            return self.computed(expression);
+            return self.computed(expr);
         }
-        if let Some(property) = self.property(expression) {
+        if let Some(property) = self.property(expr) {
             return self.add(Origin::Stored(vec![property]));
         }
-        let mut rest = expression;
-        if let Some(inner) = rest.group()
-            && rest.is_empty()
-        {
+        if let Expr::Nested(inner) = expr {
             return self.selector(inner, depth + 1);
         }
 
-        if let Some(clauses) = case_clauses(expression) {
-            let mut sql = String::new();
-            for (keyword, clause) in &clauses {
-                let is_result = matches!(*keyword, "then" | "else");
-                let text = if is_result { self.selector(*clause, depth + 1) } else { clause.text().to_owned() };
-                sql += &format!("{keyword} {text} ");
-            }
-            if clauses.iter().all(|(keyword, _)| *keyword != "else") {
-                sql += &format!("else {} ", self.add(Origin::Computed(Vec::new())));
-            }
-            return format!("{sql}end");
+        if let Expr::Case { operand, conditions, else_result, case_token: _, end_token: _ } = expr {
+            let branch = |when: &CaseWhen| (when.condition.clone(), self.selector(&when.result, depth + 1));
+            let branches = conditions.iter().map(branch).collect();
+            let otherwise = match else_result {
+                Some(result) => self.selector(result, depth + 1),
+                None => self.add(Origin::Computed(Vec::new())),
+            };
+            return case(operand.clone(), branches, otherwise);
         }
 
-        if let Some(arguments) = call(expression, "coalesce") {
-            let mut sql = "case ".to_owned();
-            for argument in &arguments {
-                sql += &format!("when ({}) is not null then {} ", argument.text(), self.selector(*argument, depth + 1));
-            }
+        let is_not_null = |operand: &Expr| Expr::IsNotNull(Box::new(nested(operand.clone())));
+        if let Some(arguments) = call(expr, "coalesce") {
+            let branches = arguments.iter().map(|argument| (is_not_null(argument), self.selector(argument, depth + 1)));
+            let branches = branches.collect();
             // A column that reads as null may still have a value that does not fit it.
-            let properties = arguments.iter().filter_map(|argument| self.property(*argument)).collect();
-            return format!("{sql}else {} end", self.add(Origin::Stored(properties)));
+            let properties = arguments.iter().filter_map(|argument| self.property(argument)).collect();
+            return case(None, branches, self.add(Origin::Stored(properties)));
         }
 
-        if let Some(&[first, _]) = call(expression, "nullif").as_deref() {
-            let is_first = format!("({}) is null or {} is not null", first.text(), expression.text());
-            let of_first = self.selector(first, depth + 1);
-            return format!("case when {is_first} then {of_first} else {} end", self.add(Origin::Computed(Vec::new())));
+        if let Some(&[first, _]) = call(expr, "nullif").as_deref() {
+            let is_null = Expr::IsNull(Box::new(nested(first.clone())));
+            let is_first = trees::binary(is_null, BinaryOperator::Or, is_not_null(expr));
+            let branches = vec![(is_first, self.selector(first, depth + 1))];
+            return case(None, branches, self.add(Origin::Computed(Vec::new())));
         }
-        self.computed(expression)
+        self.computed(expr)
     }
 
-    fn add(&mut self, origin: Origin) -> String {
+    fn add(&mut self, origin: Origin) -> Expr {
         self.origins.push(origin);
-        (self.origins.len() - 1).to_string()
+        trees::number(self.origins.len() - 1)
     }
 
-    fn computed(&mut self, expression: Tokens<'_>) -> String {
-        let properties = self.mentions(expression).into_iter().map(|(name, _)| name).collect();
+    fn computed(&mut self, expr: &Expr) -> Expr {
+        let properties = self.mentions(expr).into_iter().map(|(name, _)| name).collect();
         self.add(Origin::Computed(properties))
     }
 
-    /// Consumes a name with its qualifiers. If it is that of a property's column, returns the property, and whether
-    /// the qualifiers allow that it belongs to the updated event.
-    fn column(&self, rest: &mut Tokens<'_>) -> Option<(String, bool)> {
-        let is_keyword = rest.peek(&VALUE_KEYWORDS).is_some();
-        let mut table = None;
-        let mut column = rest.identifier().ok()?;
-        while rest.eat_token(&Token::Period) {
-            table = Some(std::mem::replace(&mut column, rest.identifier().ok()?));
-        }
-        let is_function = matches!(rest.items.first(), Some((Token::LParen, _)));
-        if is_function || (is_keyword && table.is_none()) || self.schema.column_with_name(&column).is_none() {
-            return None;
-        }
-        Some((property_name(&column)?.to_owned(), table.is_none_or(|table| table == self.alias)))
+    /// If an expression is the column of a property, returns the property, and whether its qualifier allows that it
+    /// belongs to the updated event.
+    fn column(&self, expr: &Expr) -> Option<(String, bool)> {
+        let (column, is_own) = match expr {
+            // sqlparser reads the other keywords that are values as calls.
+            Expr::Identifier(name) if name.quote_style.is_none() && spelled(name) == "current_role" => return None,
+            Expr::Identifier(name) => (spelled(name), true),
+            Expr::CompoundIdentifier(parts) => {
+                let [table, name] = parts.last_chunk()?;
+                (spelled(name), spelled(table) == self.alias)
+            }
+            _ => return None,
+        };
+        self.schema.column_with_name(&column)?;
+        Some((property_name(&column)?.to_owned(), is_own))
     }
 
     /// Returns the property of the updated event that an expression consists of.
-    fn property(&self, mut expression: Tokens<'_>) -> Option<String> {
-        let (property, is_own) = self.column(&mut expression)?;
-        (is_own && expression.is_empty()).then_some(property)
+    fn property(&self, expr: &Expr) -> Option<String> {
+        self.column(expr).filter(|(_, is_own)| *is_own).map(|(property, _)| property)
     }
 
     /// Returns the result of [`Self::column`] for each name in an expression.
-    fn mentions(&self, mut rest: Tokens<'_>) -> Vec<(String, bool)> {
+    fn mentions(&self, expr: &Expr) -> Vec<(String, bool)> {
         let mut found = Vec::new();
-        while let Some((token, _)) = rest.items.first() {
-            if matches!(token, Token::Word(_)) {
-                found.extend(self.column(&mut rest));
-            } else {
-                rest.advance(1);
-            }
-        }
+        let _ = visit_expressions(expr, |part| {
+            found.extend(self.column(part));
+            ControlFlow::<()>::Continue(())
+        });
         found
     }
 }
 
-/// Returns whether an expression calls `function` anywhere.
-fn has_call(mut rest: Tokens<'_>, function: &str) -> bool {
-    while !rest.is_empty() {
-        if !rest.eat(function) {
-            rest.advance(1);
-        } else if rest.eat_token(&Token::LParen) {
-            return true;
-        }
+/// Returns `CASE` with branches of a condition and a result.
+fn case(operand: Option<Box<Expr>>, branches: Vec<(Expr, Expr)>, otherwise: Expr) -> Expr {
+    Expr::Case {
+        case_token: AttachedToken::empty(),
+        end_token: AttachedToken::empty(),
+        operand,
+        conditions: branches.into_iter().map(|(condition, result)| CaseWhen { condition, result }).collect(),
+        else_result: Some(Box::new(otherwise)),
     }
-    false
 }
 
-/// Returns the arguments of an expression that consists of one call of `function`.
-fn call<'a>(mut expression: Tokens<'a>, function: &str) -> Option<Vec<Tokens<'a>>> {
-    if !expression.eat(function) {
-        return None;
-    }
-    let arguments = expression.group()?;
-    expression.is_empty().then(|| arguments.list())
-}
-
-/// Splits an expression that consists of one `CASE` into its keywords before `END`, each with the tokens after it.
-fn case_clauses(mut rest: Tokens<'_>) -> Option<Vec<(&'static str, Tokens<'_>)>> {
-    if !rest.eat("case") {
-        return None;
-    }
-    let mut clauses = Vec::new();
-    let mut keyword = "case";
-    let mut clause = rest;
-    let mut inner_cases = 0usize;
-    loop {
-        rest.until(&CASE_KEYWORDS);
-        let length = clause.items.len() - rest.items.len();
-        let next = rest.peek(&CASE_KEYWORDS)?;
-        rest.advance(1);
-        if next == "case" {
-            inner_cases += 1;
-        } else if inner_cases > 0 {
-            inner_cases -= usize::from(next == "end");
-        } else {
-            clauses.push((keyword, clause.advance(length)));
-            if next == "end" {
-                return rest.is_empty().then_some(clauses);
-            }
-            keyword = next;
-            clause = rest;
-        }
-    }
+/// Returns the arguments of an expression that is a call of `function`.
+fn call<'a>(expr: &'a Expr, function: &str) -> Option<Vec<&'a Expr>> {
+    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expr else { return None };
+    name.0.last()?.as_ident().filter(|name| spelled(name) == function)?;
+    let unnamed = |argument: &'a FunctionArg| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Some(value),
+        _ => None,
+    };
+    list.args.iter().map(unnamed).collect()
 }
 
 #[cfg(test)]
@@ -227,7 +187,7 @@ mod tests {
 
     fn trace(expression: &str) -> Trace {
         let fields = ["a", "b", "user", "seq", "prop.seq"].map(|name| Field::new(name, DataType::Utf8, true));
-        Trace::of(expression, "e", &Schema::new(fields.to_vec())).unwrap()
+        Trace::of(crate::parse::expression(expression), "e", &Schema::new(fields.to_vec()))
     }
 
     #[test]
@@ -247,7 +207,7 @@ mod tests {
         ] {
             assert!(matches!(trace(expression).origins[..], [Origin::Computed(_)]), "{expression}");
         }
-        assert_eq!(trace("other.a + e.b + a(1)").reads, ["b"]);
+        assert_eq!(trace("other.a + e.b + a(1) + other.a[1]").reads, ["b"]);
     }
 
     #[test]
@@ -259,9 +219,9 @@ mod tests {
                 "case a when 1 then case b when 2 then 0 else 1 end else 2 end",
             ),
             ("coalesce(a, 7)", "case when (a) is not null then 0 when (7) is not null then 1 else 2 end"),
-            ("nullif(a, 7)", "case when (a) is null or nullif(a, 7) is not null then 0 else 1 end"),
+            ("nullif(a, 7)", "case when (a) is null or (nullif(a, 7)) is not null then 0 else 1 end"),
         ] {
-            assert_eq!(trace(expression).selector, selector);
+            assert_eq!(trace(expression).selector.to_string().to_lowercase(), selector);
         }
     }
 }

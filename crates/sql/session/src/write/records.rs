@@ -118,9 +118,15 @@ fn unescaped(rest: &[u8]) -> (u8, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parse::{self, Kind};
+
+    fn options_of(sql: &str) -> Copy {
+        let Kind::Query(query) = parse::statement(sql).unwrap().kind else { panic!("{sql}") };
+        query.copy.clone().unwrap()
+    }
 
     fn read(options: &str, line: &str) -> Result<Vec<Option<String>>, SqlError> {
-        fields(line.as_bytes(), &Copy::parse(&format!("COPY t TO STDOUT {options}")).unwrap().1)
+        fields(line.as_bytes(), &options_of(&format!("COPY t TO STDOUT {options}")))
     }
 
     #[test]
@@ -134,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_record_may_arrive_in_pieces() {
-        let (options, data) = (Copy::parse("COPY t TO STDOUT CSV").unwrap().1, b"a,\"b\nc\"\nd");
+        let (options, data) = (options_of("COPY t TO STDOUT CSV"), b"a,\"b\nc\"\nd");
         let mut scanner = Scanner::default();
         assert_eq!((0..=data.len()).find_map(|end| scanner.record(&data[..end], &options)), Some(8));
     }

@@ -3,7 +3,6 @@
 //! A statement changes the transaction's tables like any other write, and records its effect on views, schemas and
 //! comments as an [`Edit`]. Nothing is stored before the commit.
 
-pub(super) mod syntax;
 mod views;
 
 use std::collections::BTreeSet;
@@ -12,11 +11,9 @@ use galoo_pgtypes::sqlstate;
 use galoo_proto::meta::{LookupChange, RelationComment};
 use galoo_query::schemas::{NAME_BYTES_MAX, is_user_schema, is_valid_name, stored_name};
 
-use self::syntax::{Statement, Target};
 use super::{
     CONFLICT, Relation, TEMP_SCHEMA, Writer,
-    run::{Found, Handle, Run, missing, quoted},
-    syntax::Name,
+    run::{Found, Handle, Run, missing},
     unsupported,
     visible::Entries,
 };
@@ -25,7 +22,12 @@ use crate::{
     backend::{define_error, sql_error},
     catalog::PUBLIC,
     definitions::{self, Definitions, Edit, duplicate, no_schema},
+    parse::write::{
+        Name,
+        relations::{Statement, Target},
+    },
     session::Identity,
+    trees,
 };
 
 /// Maximum number of edits of a transaction. Each statement applies all earlier ones.
@@ -64,6 +66,32 @@ impl Writer<'_> {
     /// Returns whether the transaction has changes that only a commit of definitions can store.
     pub(super) fn has_edits(self) -> bool {
         self.state(|state| !state.tables.edits.is_empty())
+    }
+
+    pub(crate) fn is_temporary(self, name: &str) -> bool {
+        self.settings().writes().is_temporary(name)
+    }
+
+    /// Returns whether the transaction sees a relation `schema.name`.
+    pub(crate) async fn has_relation(self, schema: &str, name: &str) -> Result<bool, SqlError> {
+        let stored = stored_name(schema, name);
+        let run = Run::new(self, None, None)?;
+        let exists = match self.state(|state| state.tables.lookups.get(&stored).map(|open| open.table.is_some())) {
+            Some(is_table) => is_table || run.definitions()?.view(&stored).is_some(),
+            None => {
+                let committed = self.backend()?.relation(&self.identity.database, &stored, &self.scope()).await?;
+                !matches!(run.with_edits(&stored, committed)?, Relation::Missing)
+            }
+        };
+        // The name of a table in `public` may have a period.
+        Ok(exists && (schema == PUBLIC || run.definitions()?.has_schema(schema)))
+    }
+
+    /// Returns the users' schemas that the transaction sees, including every acknowledged one.
+    pub(crate) async fn current_schemas(self) -> Result<Vec<String>, SqlError> {
+        let run = Run::new(self, None, None)?;
+        run.node()?.catalog().sync_catalog().await.map_err(|error| sql_error(&error))?;
+        Ok(run.definitions()?.namespace.schemas.to_vec())
     }
 
     /// Stores changed tables and the transaction's edits atomically. Audits the edits unless they conflict.
@@ -171,26 +199,6 @@ impl Run<'_> {
     pub(super) fn check_qualified(&self, schema: &str, stored: &str) -> Result<(), SqlError> {
         if self.tables_in(schema)?.contains(stored) && !self.definitions()?.has_schema(schema) {
             return Err(no_schema(schema));
-        }
-        Ok(())
-    }
-
-    /// Fails if PostgreSQL would find a name without a schema in another schema than `public`.
-    pub(super) fn check_search_path(&self, name: &str) -> Result<(), SqlError> {
-        let schemas = self.writer.settings().preferred_schemas();
-        if schemas.is_empty() || self.writer.state(|state| state.tables.temp.contains_key(name)) {
-            return Ok(());
-        }
-        let definitions = self.definitions()?;
-        let committed = self.node()?.catalog().lookup_tables(&self.writer.identity.database);
-        for schema in schemas {
-            let stored = stored_name(&schema, name);
-            let opened = self.writer.state(|state| state.tables.lookups.get(&stored).map(|open| open.table.is_some()));
-            let is_table = opened.unwrap_or_else(|| committed.iter().any(|table| table.name == stored));
-            if is_table || definitions.view(&stored).is_some() {
-                let message = format!("\"{name}\" means \"public.{name}\", but search_path prefers \"{stored}\"");
-                return Err(SqlError::new(sqlstate::AMBIGUOUS_COLUMN, message).with_hint("write the schema"));
-            }
         }
         Ok(())
     }
@@ -347,8 +355,10 @@ impl Run<'_> {
             }
             (Owned::View, Target::Column(column)) => {
                 // Only planning tells which columns a view has.
-                let sql = format!("SELECT {} FROM {}", quoted(column), quoted(relation));
-                self.plan(&sql, Entries::new(), false).await?;
+                let (schema, view) = self.definitions()?.split(relation);
+                let from = trees::only(trees::table(&[schema, view], None));
+                let query = trees::select(trees::numbered([trees::column(column)]), from, None);
+                self.plan(query, Entries::new(), false).await?;
                 column.clone()
             }
         };

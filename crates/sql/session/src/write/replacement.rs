@@ -8,22 +8,19 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use datafusion::arrow::datatypes::Schema;
+use datafusion::{arrow::datatypes::Schema, sql::sqlparser::ast::Expr};
 use galoo_pgtypes::{Type, Value, Zone, sqlstate};
 use galoo_proto::value::Event;
-use galoo_query::property_name;
+use galoo_query::{property_name, semantics::build::quoted};
 use galoo_storage::properties;
 
 use super::{
     convert::Datum,
     events::{DEFAULT_COLUMNS, EventColumns, invalid_properties, text, with_original_kind},
-    insert::cast,
     origin::{Origin, Trace},
     payload::{member, nested_in, with_copies, with_member},
-    run::quoted,
-    syntax::Change,
 };
-use crate::SqlError;
+use crate::{SqlError, parse::write::Change, trees};
 
 /// The position of `properties` in a row, which starts with the [`DEFAULT_COLUMNS`] of the replacement.
 const PROPERTIES_AT: usize = 3;
@@ -76,7 +73,7 @@ enum Effect<'a> {
 #[derive(Debug)]
 pub(super) struct EventUpdate {
     /// The expressions that the query selects after the player and the time.
-    pub(super) items: Vec<String>,
+    pub(super) items: Vec<Expr>,
     /// The assigned columns.
     targets: EventColumns,
     /// The columns with which a row starts.
@@ -98,26 +95,26 @@ impl EventUpdate {
         let names: Vec<String> = change.assignments.iter().map(|(name, _)| name.clone()).collect();
         let targets = EventColumns::new(&names, schema, false, writer)?;
         let defaults = EventColumns::new(&DEFAULT_COLUMNS.map(str::to_owned), schema, false, writer)?;
-        let alias = quoted(&change.alias);
-        let expression = |position: usize| change.assignments[position].1.as_deref().unwrap_or("NULL");
-        let value = |position: usize| cast(expression(position), targets.kind(position).filter(|_| !runs));
+        let own = |column: &str| trees::qualified(&change.alias, column);
+        let expression = |position: usize| change.assignments[position].1.clone().unwrap_or_else(trees::null);
+        let value = |position: usize| trees::assigned(expression(position), targets.kind(position).filter(|_| !runs));
 
         let mut items = Vec::new();
-        let mut select = |item: String| {
+        let mut select = |item: Expr| {
             items.push(item);
             KEYS + items.len() - 1
         };
         for column in &DEFAULT_COLUMNS[KEYS..] {
             let position = names.iter().position(|name| name == column);
-            select(position.map_or_else(|| format!("{alias}.{column}"), value));
+            select(position.map_or_else(|| own(column), value));
         }
         let replaces_all = names.iter().any(|name| name == "properties");
-        let stored_at = if replaces_all { select(format!("{alias}.properties")) } else { PROPERTIES_AT };
+        let stored_at = if replaces_all { select(own("properties")) } else { PROPERTIES_AT };
 
         let mut assignments = Vec::new();
         for (position, name) in names.iter().enumerate() {
             let Some(property) = property_name(name) else { continue };
-            let trace = Trace::of(expression(position), &change.alias, schema)?;
+            let trace = Trace::of(expression(position), &change.alias, schema);
             assignments.push(Assignment {
                 property: property.to_owned(),
                 position,
@@ -132,7 +129,7 @@ impl EventUpdate {
         // A stored value that the query reads as null does not fit its column.
         let reads: Vec<String> = assignments.iter().flat_map(|assignment| assignment.trace.reads.clone()).collect();
         for assignment in assignments.iter_mut().filter(|assignment| runs && reads.contains(&assignment.property)) {
-            assignment.is_null_at = Some(select(format!("{alias}.{} IS NULL", quoted(&names[assignment.position]))));
+            assignment.is_null_at = Some(select(Expr::IsNull(Box::new(own(&names[assignment.position])))));
         }
         Ok(Self { items, targets, defaults, assignments, stored_at })
     }

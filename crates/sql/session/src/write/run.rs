@@ -6,26 +6,22 @@ use datafusion::{
     common::{DFSchema, ParamValues},
     execution::SendableRecordBatchStream,
     logical_expr::{LogicalPlan, Union},
+    sql::sqlparser::ast::{Query, SetExpr, With},
 };
 use futures::FutureExt;
 use galoo_pgtypes::{Zone, sqlstate};
 use galoo_query::schemas::is_user_schema;
 
-use super::{
-    Relation, TEMP_SCHEMA, Writer,
-    create::Contents,
-    definition::Definition,
-    state::Opened,
-    syntax::{Action, Name},
-    table::Table,
-    visible::Entries,
-};
+use super::{Relation, TEMP_SCHEMA, Writer, definition::Definition, state::Opened, table::Table, visible::Entries};
 use crate::{
     Columns, SqlError,
     access::{self, Permission},
     catalog::PUBLIC,
+    parse::{
+        Parsed,
+        write::{Action, Name, create::Contents},
+    },
     plan::{self, Planned},
-    statement::{self, syntax_error},
 };
 
 pub(super) const EVENTS: &str = "events";
@@ -53,12 +49,7 @@ pub(super) struct Run<'a> {
     pub(super) values: Option<&'a ParamValues>,
     pub(super) zone: Zone,
     /// The statement's `WITH` clause.
-    pub(super) with: &'a str,
-}
-
-/// Quotes an identifier.
-pub(super) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
+    pub(super) with: Option<&'a With>,
 }
 
 pub(super) fn missing(name: &str) -> SqlError {
@@ -73,7 +64,11 @@ pub(super) fn not_writable(verb: &str, name: &str) -> SqlError {
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(writer: Writer<'a>, with: &'a str, values: Option<&'a ParamValues>) -> Result<Self, SqlError> {
+    pub(super) fn new(
+        writer: Writer<'a>,
+        with: Option<&'a With>,
+        values: Option<&'a ParamValues>,
+    ) -> Result<Self, SqlError> {
         let zone = writer.settings().get("TimeZone").unwrap_or_default();
         Ok(Self { writer, values, zone: Zone::for_session(&zone)?, with })
     }
@@ -139,7 +134,7 @@ impl<'a> Run<'a> {
             Action::CreateJob(_, change) => vec![(self.describe_job(change).boxed().await?, Entries::new())],
             _ if self.changes_state(action).await? => vec![(self.describe_job(action).boxed().await?, Entries::new())],
             Action::Create(create) => match &create.contents {
-                Contents::Query { text, .. } => vec![(text.clone(), Entries::new())],
+                Contents::Query { query, .. } => vec![(query.as_ref().clone(), Entries::new())],
                 Contents::Columns(_) => Vec::new(),
             },
             Action::Insert { table, columns, source, conflict } => {
@@ -153,46 +148,50 @@ impl<'a> Run<'a> {
             _ => Vec::new(),
         };
         let mut inputs = Vec::new();
-        for (sql, scratch) in queries {
-            inputs.push(Arc::new(self.plan(&sql, scratch, false).await?.0.plan));
+        for (query, scratch) in queries {
+            inputs.push(Arc::new(self.plan(query, scratch, false).await?.0.plan));
         }
         Ok(LogicalPlan::Union(Union { inputs, schema: Arc::new(DFSchema::empty()) }))
     }
 
     /// Plans a query that also sees the `scratch` tables. If it `runs`, its parameters are substituted.
-    pub(super) async fn plan(&self, sql: &str, scratch: Entries, runs: bool) -> Result<(Planned, Columns), SqlError> {
-        self.plan_parsed(self.parse(sql)?.without_assumed_types(), scratch, runs).await
+    pub(super) async fn plan(
+        &self,
+        query: Query,
+        scratch: Entries,
+        runs: bool,
+    ) -> Result<(Planned, Columns), SqlError> {
+        self.plan_parsed(self.parsed(query)?.without_assumed_types(), scratch, runs).await
     }
 
     /// Plans the query that fills a table, as if the client had sent it alone.
-    pub(super) async fn plan_query(&self, sql: &str, runs: bool) -> Result<(Planned, Columns), SqlError> {
-        let (planned, columns) = self.plan_parsed(self.parse(sql)?, Entries::new(), runs).await?;
+    pub(super) async fn plan_query(&self, query: Query, runs: bool) -> Result<(Planned, Columns), SqlError> {
+        let (planned, columns) = self.plan_parsed(self.parsed(query)?, Entries::new(), runs).await?;
         planned.check_complete()?;
         planned.queue_warnings();
         Ok((planned, columns))
     }
 
     /// Plans the query that chooses the rows of an `UPDATE` or a `DELETE`.
-    pub(super) async fn plan_change(&self, sql: &str, scratch: Entries) -> Result<Planned, SqlError> {
-        let (planned, _) = self.plan(sql, scratch, true).await?;
+    pub(super) async fn plan_change(&self, query: Query, scratch: Entries) -> Result<Planned, SqlError> {
+        let (planned, _) = self.plan(query, scratch, true).await?;
         planned.check_order()?;
         Ok(planned)
     }
 
-    fn parse(&self, sql: &str) -> Result<plan::Parsed, SqlError> {
-        plan::parse(&statement::single(&format!("{} {sql}", self.with))?)
+    /// Prepares a query of the statement, which sees its `WITH` clause.
+    fn parsed(&self, mut query: Query) -> Result<Parsed, SqlError> {
+        if let Some(with) = self.with {
+            if query.with.is_some() {
+                query = galoo_query::semantics::build::query(SetExpr::Query(Box::new(query)));
+            }
+            query.with = Some(with.clone());
+        }
+        Parsed::of(query)
     }
 
-    async fn plan_parsed(
-        &self,
-        parsed: plan::Parsed,
-        scratch: Entries,
-        runs: bool,
-    ) -> Result<(Planned, Columns), SqlError> {
+    async fn plan_parsed(&self, parsed: Parsed, scratch: Entries, runs: bool) -> Result<(Planned, Columns), SqlError> {
         let parsed = parsed.with_parameter_types(crate::queries::types_of(self.values));
-        if parsed.tag != "SELECT" {
-            return Err(syntax_error("expected a query"));
-        }
         // This fixes the isolation level in the connection's own settings.
         self.writer.scope();
         let mut settings = self.writer.settings().clone();
@@ -214,7 +213,7 @@ impl<'a> Run<'a> {
     /// `public`, because it is part of the stored name.
     pub(super) fn schema_of<'n>(&self, name: &'n Name) -> Result<Option<&'n str>, SqlError> {
         let schema = match name.qualifiers.as_slice() {
-            [] => return self.check_search_path(&name.table).map(|()| None),
+            [] => return Ok(None),
             [schema] => schema,
             [database, schema] if *database == self.writer.identity.database => schema,
             _ => return Err(super::unsupported("a reference to another database")),

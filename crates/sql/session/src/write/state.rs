@@ -17,11 +17,11 @@ use super::{
     TEMP_SCHEMA,
     correct::Correction,
     memory::Charge,
-    syntax::Write,
     table::{OnCommit, Table},
     unsupported,
     visible::{Entries, Entry, VisibleTables},
 };
+use crate::parse::Write;
 use crate::{SqlError, catalog::PUBLIC, definitions::Edit};
 
 /// Maximum memory of a transaction's uncommitted events.
@@ -63,6 +63,7 @@ impl Tables {
 pub(super) struct Logged {
     pub(super) write: Arc<Write>,
     pub(super) values: Option<ParamValues>,
+    pub(super) search_path: crate::search_path::SearchPath,
     pub(super) tag: String,
 }
 
@@ -266,6 +267,12 @@ impl SessionWrites {
             (state.tables, state.log) = (tables, None);
             Ok(())
         })
+    }
+
+    /// Returns whether a name is that of a temporary table, or of a table that the running write has made.
+    pub(crate) fn is_temporary(&self, name: &str) -> bool {
+        self.scratch.as_ref().is_some_and(|scratch| scratch.contains_key(name))
+            || self.with(|state| state.tables.temp.contains_key(name))
     }
 
     /// Returns the connection's own tables as a query sees them. `runs` is false if the query is only described.

@@ -42,7 +42,7 @@ const BATCH_ROWS: usize = 8_192;
 
 /// The action on a temporary table at the end of each transaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum OnCommit {
+pub(crate) enum OnCommit {
     #[default]
     PreserveRows,
     DeleteRows,

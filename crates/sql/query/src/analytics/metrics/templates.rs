@@ -200,11 +200,11 @@ impl Fragments {
 }
 
 fn object(sql: &str) -> Result<MetricObject, DefineError> {
-    if let Some(rollup::statement::Statement::Create { rollup, .. }) = rollup::statement::Statement::parse(sql)? {
-        return Ok(MetricObject::Rollup(rollup));
-    }
-    match views::Statement::parse(sql)? {
-        Some(views::Statement::Create { view, .. }) => Ok(MetricObject::View(view)),
+    match crate::Ddl::parse(sql)? {
+        Some(crate::Ddl::Rollup(rollup::statement::Statement::Create { rollup, .. })) => {
+            Ok(MetricObject::Rollup(rollup))
+        }
+        Some(crate::Ddl::View(views::Statement::Create { view, .. }, _)) => Ok(MetricObject::View(view)),
         _ => Err(DefineError::Syntax(format!("expected CREATE ROLLUP or CREATE VIEW, found {sql}"))),
     }
 }

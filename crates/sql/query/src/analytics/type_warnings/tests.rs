@@ -78,8 +78,15 @@ async fn ordering_a_mixed_column_warns() {
         let warnings = super::of_plan(&session.create_logical_plan(sql).await.expect(sql));
         assert_eq!(warnings.concat().contains("galoo property declare --game GAME x"), warns, "{sql}");
     }
-    assert_eq!(super::of_text(&session, "SELECT sum(X) FROM events").await.len(), 1);
-    assert!(super::of_text(&session, "SELECT max(seq) FROM events").await.is_empty());
+    assert_eq!(
+        super::of_text(&session, &crate::dialect::syntax::query("SELECT sum(X) FROM events").unwrap()).await.len(),
+        1
+    );
+    assert!(
+        super::of_text(&session, &crate::dialect::syntax::query("SELECT max(seq) FROM events").unwrap())
+            .await
+            .is_empty()
+    );
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@
 //! known only if the caller supplies them; a rewrite that cannot do without them fails with SQLSTATE 0A000.
 
 mod analysis;
-mod build;
+pub mod build;
 mod default_name;
 mod forms;
 mod from;

@@ -159,13 +159,16 @@ fn texts(parser: &mut Parser<'_>) -> Result<Vec<String>, ParserError> {
 }
 
 impl Statement {
-    /// Parses a statement. Returns `None` if it is not about rollups.
-    pub fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
-        let mut parser = syntax::parser(sql)?;
-        let verbs = [Keyword::CREATE, Keyword::ALTER, Keyword::DROP];
-        let Some(verb) = verbs.into_iter().find(|verb| parser.parse_keywords(&[*verb, Keyword::ROLLUP])) else {
-            return Ok(None);
-        };
+    /// Parses a statement. Returns `None` if it is about another kind of object.
+    #[cfg(test)]
+    pub(crate) fn parse(sql: &str) -> Result<Option<Self>, DefineError> {
+        Ok(if let Some(crate::Ddl::Rollup(statement)) = crate::Ddl::parse(sql)? { Some(statement) } else { None })
+    }
+
+    /// Reads a statement that begins with a verb and `ROLLUP`.
+    pub(crate) fn read(parser: &mut Parser<'_>) -> Result<Self, DefineError> {
+        let verb = parser.expect_one_of_keywords(&[Keyword::CREATE, Keyword::ALTER, Keyword::DROP])?;
+        parser.expect_keyword_is(Keyword::ROLLUP)?;
         let wanted: &[Keyword] = match verb {
             Keyword::CREATE => &[Keyword::IF, Keyword::NOT, Keyword::EXISTS],
             _ => &[Keyword::IF, Keyword::EXISTS],
@@ -177,14 +180,13 @@ impl Statement {
                 // IF NOT EXISTS may come before the name, as in PostgreSQL, or after it.
                 let if_not_exists = lenient || parser.parse_keywords(wanted);
                 parser.expect_keyword(Keyword::AS)?;
-                let (select, options) = definition(&mut parser)?;
+                let (select, options) = definition(parser)?;
                 Self::Create { rollup: NewRollup { name, select, options }, if_not_exists }
             }
-            Keyword::ALTER => Self::Alter { name, added: added(&mut parser)?, if_exists: lenient },
+            Keyword::ALTER => Self::Alter { name, added: added(parser)?, if_exists: lenient },
             _ => Self::Drop { name, if_exists: lenient },
         };
-        syntax::end(&mut parser)?;
-        Ok(Some(statement))
+        Ok(statement)
     }
 }
 

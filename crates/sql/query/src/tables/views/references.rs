@@ -15,7 +15,7 @@ use crate::{
     dialect::syntax::{self, spelled, text_of},
     rollup::define::DefineError,
     schemas::{is_user_schema, stored_name},
-    visit::visit_tree_mut,
+    visit::{SyntaxNode, visit_tree_mut},
 };
 
 /// Returns the stored name of a table, or `None` if its schema is a system schema. A database name is ignored.
@@ -83,7 +83,8 @@ impl<F: FnMut(&mut ObjectName, &mut Option<TableAlias>)> VisitorMut for Tables<F
     }
 }
 
-fn for_each_table(query: &mut Query, visit: impl FnMut(&mut ObjectName, &mut Option<TableAlias>)) {
+/// Calls `visit` on the name and the alias of each table that is neither a `WITH` query nor a function.
+pub fn for_each_table(query: &mut impl SyntaxNode, visit: impl FnMut(&mut ObjectName, &mut Option<TableAlias>)) {
     let _all = visit_tree_mut(query, &mut Tables { scopes: Vec::new(), visit });
 }
 

@@ -25,9 +25,8 @@ use crate::{
     access::{Access, Action, Client, DENIED, Permission, run_command},
     activity::ConnectionSlot,
     cancel::canceled,
-    pipes::schedule,
+    parse::{Kind, Parsed, Statement, schedule},
     session::{Identity, Settings},
-    statement::{Kind, RawStatement},
     write::Writer,
 };
 
@@ -109,25 +108,25 @@ impl<'a> Run<'a> {
 
     async fn run(&mut self) -> Result<RunOutput, SqlError> {
         self.authorize().await?;
-        let sql = schedule::with_time(&self.occurrence.schedule.query, self.occurrence.at_ms)?;
-        let is_report = self.occurrence.schedule.webhook.is_some();
-        let statements = schedule::statements(&sql, is_report)?;
+        let Occurrence { schedule, at_ms, .. } = self.occurrence;
+        let statements = schedule::statements(&schedule.query, *at_ms, schedule.webhook.is_some())?;
         let mut tags = Vec::new();
-        for (index, (piece, kind)) in statements.iter().enumerate() {
-            self.slot.begin_statement(&kind.shown(&piece.text), format!("{PROTOCOL} {}", self.occurrence.name));
+        for (index, statement) in statements.iter().enumerate() {
+            let kind = &statement.kind;
+            self.slot.begin_statement(&statement.shown(), format!("{PROTOCOL} {}", self.occurrence.name));
             Access::admit(self.shared, &self.identity, kind).await?;
-            if is_report {
-                return Box::pin(self.report(&sql)).await;
+            if let Kind::Query(query) = kind {
+                return Box::pin(self.report(query)).await;
             }
             let located = |error: SqlError| match statements.len() {
                 1 => error,
                 _ => SqlError { message: format!("statement {}: {}", index + 1, error.message), ..error },
             };
-            tags.push(Box::pin(self.statement(piece, kind)).await.map_err(located)?);
+            tags.push(Box::pin(self.statement(statement)).await.map_err(located)?);
             self.has_progressed = true;
 
             // DDL and exports see only committed tables and events.
-            let next = statements.get(index + 1).map(|(_, next)| next);
+            let next = statements.get(index + 1).map(|next| &next.kind);
             if matches!(kind, Kind::Write(_)) && !matches!(next, Some(Kind::Write(_))) {
                 let session = Writer { shared: self.shared, identity: &self.identity, settings: &self.settings };
                 Box::pin(session.commit()).await?;
@@ -158,8 +157,8 @@ impl<'a> Run<'a> {
         result
     }
 
-    async fn report(&mut self, sql: &str) -> Result<RunOutput, SqlError> {
-        let query = Box::pin(select(self.shared, &self.identity, sql, self.occurrence.limits));
+    async fn report(&mut self, query: &Parsed) -> Result<RunOutput, SqlError> {
+        let query = Box::pin(select(self.shared, &self.identity, query.clone(), self.occurrence.limits));
         tokio::select! {
             error = self.interrupts.fired(&self.identity.access) => Err(error),
             rows = query => rows.map(RunOutput::Report),
@@ -167,7 +166,8 @@ impl<'a> Run<'a> {
     }
 
     /// Runs an admitted statement up to its commit, and returns its command tag.
-    async fn statement(&mut self, piece: &RawStatement, kind: &Kind) -> Result<String, SqlError> {
+    async fn statement(&mut self, statement: &Statement) -> Result<String, SqlError> {
+        let kind = &statement.kind;
         self.settings.lock().unwrap_or_else(PoisonError::into_inner).note_statement(kind);
         let interrupted = self.interrupts.fired(&self.identity.access);
         let Kind::Write(write) = kind else {
@@ -175,7 +175,7 @@ impl<'a> Run<'a> {
                 biased;
                 // These statements take effect without a commit, so they may already have done so.
                 error = interrupted => Err(SqlError { code: sqlstate::STATEMENT_COMPLETION_UNKNOWN, ..error }),
-                tag = run_command(self.shared, &self.identity, &self.settings, kind, &piece.text) => tag,
+                tag = run_command(self.shared, &self.identity, &self.settings, statement) => tag,
             };
         };
 

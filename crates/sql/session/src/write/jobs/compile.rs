@@ -4,23 +4,27 @@
 //! assignments to a row's current cells, and repeats the conditions on those cells, as PostgreSQL does for a row that
 //! another transaction has changed.
 
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, Parens, Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Values,
+};
 use galoo_pgtypes::{Type, sqlstate};
 use galoo_proto::{
     job::{Assignment, COLUMNS_MAX, Column, Program, column::Attribute, program::Verb},
     validate,
     value::ValueKind,
 };
+use galoo_query::{semantics::build, text_of};
 
 use super::split::{self, INPUT, Resolve, Splitter, Uses};
 use crate::{
     SqlError,
-    statement::syntax_error,
-    write::{
-        insert::cast,
-        run::{not_writable, quoted},
-        syntax::{Action, Cell, Change, Name, Source},
-        unsupported,
+    catalog::PUBLIC,
+    parse::{
+        check_storable, syntax_error, unsupported,
+        write::{Action, Cell, Change, Name, Source},
     },
+    trees::{self, nested},
+    write::run::not_writable,
 };
 
 /// The table with one row per cell.
@@ -77,44 +81,36 @@ pub(super) struct Statement<'a> {
     pub(super) change: Option<&'a Change>,
     /// The columns of an `INSERT`.
     pub(super) columns: &'a [String],
-    /// The query of an `INSERT`.
-    pub(super) source: String,
+    /// The rows of an `INSERT`.
+    source: Option<&'a Source>,
 }
 
-/// A statement's queries and its program, which still lacks its input types and its query.
+/// A statement's selection and its program, which still lacks its input types and its query.
 #[derive(Clone)]
 pub(super) struct Compiled {
-    /// A query with all of the statement's expressions, which checks them and gives parameters their types.
-    pub(super) described: String,
-    pub(super) selection: String,
+    pub(super) selection: Query,
     /// The selection without its conditions on cells alone, if it has any. The job repeats those for each row.
-    wider_selection: Option<String>,
-    /// Columns of integers, each with a query of the values that the statement writes to it, before their conversion.
-    pub(super) integer_writes: Vec<(Column, String)>,
+    wider_selection: Option<Query>,
     pub(super) program: Program,
     alias: String,
-    values: Vec<String>,
-    conditions: Vec<String>,
+    values: Vec<Expr>,
+    conditions: Vec<Expr>,
 }
 
 /// The operands of a statement's `WHERE` clause.
 #[derive(Default)]
 struct Conditions {
     /// Those that the job repeats on a row's current cells.
-    repeated: Vec<String>,
+    repeated: Vec<Expr>,
     /// Those without which the selection would have rows that the job cannot tell from the right ones.
-    selecting: Vec<String>,
+    selecting: Vec<Expr>,
     /// Whether there are others than `selecting`.
     has_optional: bool,
 }
 
-fn cell_text(cell: &Cell) -> String {
-    match cell {
-        Cell::Default | Cell::Null => "NULL".to_owned(),
-        Cell::Bool(value) => value.to_string(),
-        Cell::Text(text) => format!("'{}'", text.replace('\'', "''")),
-        Cell::Number(text) | Cell::Parameter(text) | Cell::Expression(text) => text.clone(),
-    }
+/// Returns the conjunction of conditions, or `None` if there are none.
+fn all_of(conditions: Vec<Expr>) -> Option<Expr> {
+    (!conditions.is_empty()).then(|| trees::combine(&BinaryOperator::And, conditions.into_iter().map(nested).collect()))
 }
 
 fn is_same_cell(left: &Column, right: &Column) -> bool {
@@ -150,17 +146,12 @@ impl<'a> Statement<'a> {
                     Some(None) => (Verb::InsertOrSkip, None),
                     Some(change) => (Verb::InsertOrUpdate, change),
                 };
-                let row = |cells: &Vec<Cell>| format!("({})", Vec::from_iter(cells.iter().map(cell_text)).join(", "));
-                let source = match source {
-                    Source::Query(text) => text.clone(),
-                    Source::Values(rows) => format!("VALUES {}", Vec::from_iter(rows.iter().map(row)).join(", ")),
-                };
-                return Ok(Self { table, is_per_cell, verb, change, columns, source });
+                return Ok(Self { table, is_per_cell, verb, change, columns, source: Some(source) });
             }
             _ => return Err(SqlError::new(sqlstate::INTERNAL_ERROR, "the statement does not change rows")),
         };
 
-        let statement = Self { table, is_per_cell, verb, change: Some(change), columns: &[], source: String::new() };
+        let statement = Self { table, is_per_cell, verb, change: Some(change), columns: &[], source: None };
         if change.filter.is_none() {
             let hint = "add a WHERE clause; to change all rows, write WHERE true";
             return Err(not_writable(&format!("{} without WHERE", statement.command()), &table.table).with_hint(hint));
@@ -181,7 +172,7 @@ impl<'a> Statement<'a> {
         !matches!(self.verb, Verb::Update | Verb::Delete)
     }
 
-    fn assignments(&self) -> &'a [(String, Option<String>)] {
+    fn assignments(&self) -> &'a [(String, Option<Expr>)] {
         self.change.map(|change| change.assignments.as_slice()).unwrap_or_default()
     }
 
@@ -196,13 +187,45 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// Returns the statement's text, in parts.
-    pub(super) fn texts(&self) -> Vec<String> {
-        let mut texts = vec![self.summary(), self.verb.as_str_name().to_owned(), self.source.clone()];
-        texts.extend(self.assignments().iter().map(|(_, value)| value.clone().unwrap_or_default()));
-        let clauses = self.change.into_iter().flat_map(|change| [&change.from, &change.filter]);
-        texts.extend(clauses.map(|clause| clause.clone().unwrap_or_default()));
-        texts
+    /// Returns the query of an `INSERT`.
+    pub(super) fn source(&self) -> Option<Query> {
+        let row = |cells: &Vec<Cell>| Parens::with_empty_span(cells.iter().map(Cell::to_expr).collect());
+        Some(match self.source? {
+            Source::Query(query) => query.as_ref().clone(),
+            Source::Values(rows) => {
+                let rows = rows.iter().map(row).collect();
+                build::query(SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows }))
+            }
+        })
+    }
+
+    fn alias(&self) -> &'a str {
+        self.change.map_or(&self.table.table, |change| &change.alias)
+    }
+
+    fn filter(&self) -> Option<Expr> {
+        self.change?.filter.as_deref().cloned()
+    }
+
+    /// Returns the statement's table, followed by the rows of an `INSERT` or else by its other tables.
+    fn tables(&self, excluded: Option<TableFactor>) -> Vec<TableWithJoins> {
+        // The schema keeps a query of the `WITH` clause from taking the table's place.
+        let mut tables = trees::only(trees::table(&[PUBLIC, &self.table.table], Some(self.alias())));
+        tables.extend(excluded.into_iter().flat_map(trees::only));
+        tables.extend(self.change.into_iter().flat_map(|change| change.from.clone()));
+        tables
+    }
+
+    /// Returns a query of the values that the statement writes to a column, before their conversion. An upsert's
+    /// assignments are left to the job, because the rows that they apply to are not known yet.
+    pub(super) fn written_values(&self, column: &str) -> Option<Query> {
+        if self.is_insert() {
+            self.columns.iter().find(|name| *name == column)?;
+            let source = trees::only(trees::derived(self.source()?, "source", self.columns));
+            return Some(trees::select(trees::numbered([trees::column(column)]), source, None));
+        }
+        let (_, value) = self.assignments().iter().find(|(name, _)| name == column)?;
+        Some(trees::select(trees::numbered([value.clone()?]), self.tables(None), self.filter()))
     }
 
     /// Resolves the columns that a statement writes, and returns their indexes. `family:qualifier` may be a new one.
@@ -243,7 +266,8 @@ impl<'a> Statement<'a> {
     }
 
     /// Returns the `FROM` item with the rows of an `INSERT`, and makes its values the first inputs.
-    fn excluded(&self, splitter: &mut Splitter<'_>) -> Result<String, SqlError> {
+    fn excluded(&self, splitter: &mut Splitter<'_>) -> Result<Option<TableFactor>, SqlError> {
+        let Some(source) = self.source() else { return Ok(None) };
         let keys = splitter.keys;
         let mut names = Vec::from_iter(self.columns.iter().map(String::as_str).filter(|name| !keys.contains(name)));
         // The inputs must have the order of the program's columns, which start with a cell's value.
@@ -252,7 +276,7 @@ impl<'a> Statement<'a> {
             return Err(SqlError::new(sqlstate::DUPLICATE_COLUMN, "a key column is specified more than once"));
         }
         self.written(splitter, &names)?;
-        splitter.inputs.extend(names.iter().map(|name| format!("\"excluded\".{}", quoted(name))));
+        splitter.inputs.extend(names.iter().map(|name| trees::qualified("excluded", name)));
 
         let mut sources = Vec::new();
         let mut items = Vec::new();
@@ -260,26 +284,22 @@ impl<'a> Statement<'a> {
             let column = splitter.columns.iter().find(|column| column.name == *name);
             let kind = column.map_or(Some(Type::Text), fixed_type);
             sources.push(format!("c{at}"));
-            items.push(format!("{} AS {}", cast(&sources[at], kind), quoted(name)));
+            items.push(trees::aliased(trees::assigned(trees::column(&sources[at]), kind), name));
         }
-        Ok(format!(
-            "(SELECT {} FROM ({}) AS source ({})) AS excluded",
-            items.join(", "),
-            self.source,
-            sources.join(", ")
-        ))
+        let rows = trees::select(items, trees::only(trees::derived(source, "source", &sources)), None);
+        Ok(Some(trees::derived(rows, "excluded", &[])))
     }
 
     /// Splits the statement's condition, and adds the cells that it reads to `cells`.
     fn conditions(&self, splitter: &mut Splitter<'_>, cells: &mut Vec<usize>) -> Result<Conditions, SqlError> {
         let mut conditions = Conditions::default();
-        let Some(filter) = self.change.and_then(|change| change.filter.as_deref()) else { return Ok(conditions) };
-        for mut conjunct in split::conjuncts(split::parse(filter)?) {
+        let Some(filter) = self.filter() else { return Ok(conditions) };
+        for mut conjunct in split::conjuncts(filter) {
             let inputs = splitter.inputs.len();
-            let written = conjunct.to_string();
+            let written = conjunct.clone();
             let uses = splitter.split(&mut conjunct)?;
             if uses.cells.is_empty() || uses.has_snapshot_input {
-                conditions.selecting.push(format!("({written})"));
+                conditions.selecting.push(written);
             } else {
                 conditions.has_optional = true;
             }
@@ -295,16 +315,19 @@ impl<'a> Statement<'a> {
                 }
             }
             cells.extend(uses.cells);
-            conditions.repeated.push(split::print(&conjunct)?);
+            check_storable(&conjunct)?;
+            conditions.repeated.push(conjunct);
         }
         Ok(conditions)
     }
 
     /// Compiles the statement. `resolve` looks up the table's columns, and `options` starts the program.
-    pub(super) fn compile(&self, resolve: Resolve<'_>, options: Program) -> Result<Compiled, SqlError> {
+    ///
+    /// Also returns a query with all of the statement's expressions, which checks them and gives parameters their types.
+    pub(super) fn compile(&self, resolve: Resolve<'_>, options: Program) -> Result<(Compiled, Query), SqlError> {
         let is_per_cell = self.is_per_cell;
         let keys = key_columns(is_per_cell);
-        let alias = self.change.map_or(&self.table.table, |change| &change.alias);
+        let alias = self.alias();
         // In a table of cells, the first column tells whether the row exists.
         let columns = state_column("value", false).filter(|_| is_per_cell).into_iter().collect();
         let mut splitter = Splitter { alias, keys, resolve, columns, inputs: Vec::new() };
@@ -313,7 +336,7 @@ impl<'a> Statement<'a> {
             self.excluded(&mut splitter)?;
             return Err(syntax_error("INSERT must list the column value"));
         }
-        let excluded = self.is_insert().then(|| self.excluded(&mut splitter)).transpose()?;
+        let excluded = self.excluded(&mut splitter)?;
         let inserted = splitter.inputs.len();
 
         let mut cells = Vec::new();
@@ -321,10 +344,9 @@ impl<'a> Statement<'a> {
         let names = Vec::from_iter(self.assignments().iter().map(|(name, _)| name.as_str()));
         let mut split_values = Vec::new();
         let mut checked = Vec::new();
-        for (column, (_, text)) in self.written(&mut splitter, &names)?.into_iter().zip(self.assignments()) {
-            let text = text.as_deref().unwrap_or("NULL");
-            checked.push(cast(text, fixed_type(&splitter.columns[column])));
-            let mut expr = split::parse(text)?;
+        for (column, (_, value)) in self.written(&mut splitter, &names)?.into_iter().zip(self.assignments()) {
+            let mut expr = value.clone().unwrap_or_else(trees::null);
+            checked.push(trees::assigned(expr.clone(), fixed_type(&splitter.columns[column])));
             let uses = splitter.split(&mut expr)?;
             cells.extend(uses.cells.iter().copied());
             split_values.push((column, expr, uses));
@@ -340,54 +362,26 @@ impl<'a> Statement<'a> {
         for (column, expr, uses) in &split_values {
             let is_addition = uses.cells == [*column] && split::adds_to(expr, &columns[*column].name);
             assignments.push(assignment(&columns, *column, uses, is_addition, &cells));
-            values.push(split::print(expr)?);
+            check_storable(expr)?;
+            values.push(expr.clone());
         }
 
-        // The schema keeps a query of the `WITH` clause from taking the table's place.
-        let target = format!("public.{} AS {}", quoted(&self.table.table), quoted(alias));
-        let filter = self.change.and_then(|change| change.filter.as_deref()).unwrap_or("true");
-        let others = excluded.as_ref().or(self.change.and_then(|change| change.from.as_ref()));
-        let tables = format!("{target}{}", others.map(|from| format!(", {from}")).unwrap_or_default());
-        let joined = format!("{tables} WHERE ({filter})");
-        let select = |owner: &str, items: Vec<String>, from: &str| {
-            let all = keys.iter().map(|key| format!("{}.{key}", quoted(owner))).chain(items).enumerate();
-            let named = all.map(|(at, item)| format!("({item}) AS \"galoo {at}\""));
-            format!("SELECT {} FROM {from}", Vec::from_iter(named).join(", "))
+        let select = |owner: &str, items: Vec<Expr>, from: Vec<TableWithJoins>, filter: Option<Expr>| {
+            let keys = keys.iter().map(|key| trees::qualified(owner, key));
+            trees::select(trees::numbered(keys.chain(items)), from, filter)
         };
-        let wider_selection = (conditions.has_optional && !self.is_insert()).then(|| {
-            let operands: String = conditions.selecting.iter().map(|operand| format!(" AND {operand}")).collect();
-            select(alias, inputs.clone(), &format!("{tables} WHERE true{operands}"))
-        });
-        let selection = match &excluded {
-            Some(excluded) => select("excluded", inputs, excluded),
-            None => select(alias, inputs, &joined),
+        let described = select(alias, checked, self.tables(excluded.clone()), self.filter());
+        let wider_selection = (conditions.has_optional && !self.is_insert())
+            .then(|| select(alias, inputs.clone(), self.tables(None), all_of(conditions.selecting)));
+        let selection = match excluded {
+            Some(excluded) => select("excluded", inputs, trees::only(excluded), None),
+            None => select(alias, inputs, self.tables(None), self.filter()),
         };
-
-        // An upsert's assignments are left to the job, because the rows that they apply to are not known yet.
-        let assigned = self.assignments().iter().filter(|_| !self.is_insert());
-        let assigned =
-            assigned.filter_map(|(name, text)| Some((name, format!("SELECT {} FROM {joined}", text.as_ref()?))));
-        let aliases = Vec::from_iter(self.columns.iter().map(|name| quoted(name))).join(", ");
-        let inserted_values =
-            |name: &str| format!("SELECT {} FROM ({}) AS source ({aliases})", quoted(name), self.source);
-        let writes = assigned.chain(self.columns.iter().map(|name| (name, inserted_values(name))));
-        let integers = |name: &str| columns.iter().find(|own| own.name == name && fixed_type(own) == Some(Type::Int8));
-        let integer_writes = writes.filter_map(|(name, query)| Some((integers(name)?.clone(), query))).collect();
 
         let inserted = inserted as u32;
         let program = Program { verb: self.verb.into(), is_per_cell, columns, inserted, assignments, ..options };
-        let described = select(alias, checked, &joined);
         let conditions = conditions.repeated;
-        Ok(Compiled {
-            described,
-            selection,
-            wider_selection,
-            integer_writes,
-            program,
-            alias: quoted(alias),
-            values,
-            conditions,
-        })
+        Ok((Compiled { selection, wider_selection, program, alias: alias.to_owned(), values, conditions }, described))
     }
 }
 
@@ -425,27 +419,25 @@ impl Compiled {
 
         let keys = key_columns(program.is_per_cell).iter().copied();
         let names = [ROW].into_iter().chain(keys).chain(program.columns.iter().map(|column| column.name.as_str()));
-        let mut typed: Vec<String> = names.map(quoted).collect();
+        let plain = |name: &str| SelectItem::UnnamedExpr(trees::column(name));
+        let mut typed: Vec<SelectItem> = names.map(plain).collect();
         for (at, kind) in types.iter().enumerate() {
-            typed.push(format!("CAST(\"{INPUT_TEXT}{at}\" AS {kind}) AS \"{INPUT}{at}\""));
+            let input = trees::cast(trees::column(&format!("{INPUT_TEXT}{at}")), *kind);
+            typed.push(trees::aliased(input, &format!("{INPUT}{at}")));
         }
+        let rows = trees::select(typed, trees::only(trees::table(&[ROWS], None)), None);
 
-        let mut query = format!("SELECT {}", quoted(ROW));
-        for (at, value) in self.values.iter().enumerate() {
-            query += &format!(", ({value}) AS \"galoo {at}\"");
-        }
-        query += &format!(" FROM (SELECT {} FROM {}) AS {}", typed.join(", "), quoted(ROWS), self.alias);
-        if !self.conditions.is_empty() {
-            query += &format!(" WHERE ({})", self.conditions.join(") AND ("));
-        }
-        program.query = query;
+        let mut items = vec![plain(ROW)];
+        items.extend(trees::numbered(self.values.iter().cloned().map(nested)));
+        let from = trees::only(trees::derived(rows, &self.alias, &[]));
+        program.query = text_of(&trees::select(items, from, all_of(self.conditions.clone())));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{statement, write::Write};
+    use crate::parse::{self, Kind};
 
     fn compiled(sql: &str) -> Result<Compiled, SqlError> {
         let resolve = |name: &str| -> Result<Option<Column>, SqlError> {
@@ -458,16 +450,16 @@ mod tests {
             };
             Ok(["gold", "bag:gold", "level"].contains(&name).then_some(column))
         };
-        let write = Write::parse(&statement::single(sql)?).expect("a write")?;
-        Statement::of(&write.action, false)?.compile(&resolve, Program::default())
+        let Kind::Write(write) = parse::statement(sql)?.kind else { panic!("{sql} is not a write") };
+        Ok(Statement::of(&write.action, false)?.compile(&resolve, Program::default())?.0)
     }
 
     #[test]
     fn the_job_repeats_only_the_conditions_on_cells() {
         let sql = "UPDATE players p SET gold = gold + s.n FROM s WHERE s.id = p.player_id AND level > s.low";
         let mut compiled = compiled(sql).unwrap();
-        let items = r#"("p".player_id) AS "galoo 0", ("s"."low") AS "galoo 1", ("s"."n") AS "galoo 2""#;
-        assert!(compiled.selection.starts_with(&format!("SELECT {items} FROM public.")), "{}", compiled.selection);
+        let items = r#""p"."player_id" AS "galoo 0", "s"."low" AS "galoo 1", "s"."n" AS "galoo 2""#;
+        assert!(compiled.selection.to_string().starts_with(&format!("SELECT {items} FROM ")), "{}", compiled.selection);
 
         compiled.set_input_types(&[Type::Int4, Type::Int8]);
         let query = compiled.program.query;
@@ -498,7 +490,10 @@ mod tests {
         let sql = "INSERT INTO players (gold, player_id) VALUES (1, 'a') \
                    ON CONFLICT (player_id) DO UPDATE SET gold = players.gold + EXCLUDED.gold";
         let compiled = compiled(sql).unwrap();
-        assert_eq!((compiled.program.inserted, compiled.values), (1, vec![r#"players.gold + "galoo input 0""#.into()]));
+        assert_eq!(
+            (compiled.program.inserted, compiled.values),
+            (1, vec![parse::expression(r#"players.gold + "galoo input 0""#)])
+        );
     }
 
     #[test]

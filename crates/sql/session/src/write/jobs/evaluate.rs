@@ -36,6 +36,7 @@ use super::{
 use crate::{
     Shared, SqlError,
     access::Access,
+    parse::stored_query,
     scalars::array_of,
     session::{Identity, Scope, Settings},
     transaction::TransactionSnapshot,
@@ -247,8 +248,8 @@ impl Evaluator {
     async fn query(&self, candidates: &[Candidate<'_>]) -> Result<Matches, SqlError> {
         let parameters = self.parameters(candidates.first())?;
         let writer = Writer { shared: &self.shared, identity: &self.identity, settings: &self.settings };
-        let run = Run::new(writer, "", parameters.as_ref())?;
-        let (planned, _) = run.plan(&self.program.query, self.table(candidates)?, true).await?;
+        let run = Run::new(writer, None, parameters.as_ref())?;
+        let (planned, _) = run.plan(*stored_query(&self.program.query)?, self.table(candidates)?, true).await?;
         let types = cells::result_types(planned.plan.schema().as_arrow())?;
         self.check_types(&types[1..])?;
 

@@ -10,21 +10,18 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::{
-    ast::{
-        AccessExpr, BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName,
-        Query, TableFactor, Value, Visitor, VisitorMut,
-    },
-    tokenizer::Token,
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Query,
+    TableFactor, Value, Visitor, VisitorMut,
 };
 use galoo_pgtypes::sqlstate;
 use galoo_proto::job::Column;
 use galoo_query::{
     spelled,
-    visit::{visit_expressions, visit_expressions_mut, visit_tree, visit_tree_mut},
+    visit::{visit_expressions, visit_tree, visit_tree_mut},
 };
 
-use crate::{SqlError, write::unsupported};
+use crate::{SqlError, parse::unsupported, trees};
 
 /// The start of the column name of each input.
 pub(super) const INPUT: &str = "galoo input ";
@@ -53,8 +50,7 @@ pub(super) struct Splitter<'a> {
     pub(super) keys: &'a [&'a str],
     pub(super) resolve: Resolve<'a>,
     pub(super) columns: Vec<Column>,
-    /// The SQL text of each input.
-    pub(super) inputs: Vec<String>,
+    pub(super) inputs: Vec<Expr>,
 }
 
 /// What a split expression depends on.
@@ -72,35 +68,6 @@ pub(super) struct Uses {
 
 fn last_name(name: &ObjectName) -> String {
     name.0.last().and_then(|part| part.as_ident()).map(spelled).unwrap_or_default()
-}
-
-/// Parses one expression.
-pub(super) fn parse(text: &str) -> Result<Expr, SqlError> {
-    let mut parser = galoo_query::limits::parser(text)?;
-    let mut expr = parser.parse_expr()?;
-    parser.expect_token(&Token::EOF)?;
-
-    // sqlparser prints some quotes in an ordinary string without doubling them.
-    let _ = visit_expressions_mut(&mut expr, |expr| {
-        if let Expr::Value(literal) = expr
-            && let Value::SingleQuotedString(text) = &mut literal.value
-            && text.contains('\'')
-        {
-            literal.value = Value::EscapedStringLiteral(std::mem::take(text));
-        }
-        ControlFlow::<()>::Continue(())
-    });
-    Ok(expr)
-}
-
-/// Prints an expression, and checks that the text has the same meaning.
-pub(super) fn print(expr: &Expr) -> Result<String, SqlError> {
-    let text = expr.to_string();
-    if parse(&text).is_ok_and(|parsed| parsed == *expr) {
-        Ok(text)
-    } else {
-        Err(unsupported(&format!("the expression {text} in a change of player state")))
-    }
 }
 
 /// Returns the operands of an expression's top-level `AND` operators, in order.
@@ -285,16 +252,7 @@ impl Rewriter<'_, '_> {
     }
 
     fn rewrite(&mut self, expr: &mut Expr) -> Result<(), SqlError> {
-        // In `t.column[1]`, sqlparser takes `t` for a column and `column` for its field.
-        if let Expr::CompoundFieldAccess { root, access_chain } = expr
-            && let Expr::Identifier(table) = &**root
-            && let Some(AccessExpr::Dot(Expr::Identifier(column))) = access_chain.first()
-        {
-            let name = Expr::CompoundIdentifier(vec![table.clone(), column.clone()]);
-            **root = Expr::Nested(Box::new(name));
-            access_chain.remove(0);
-        }
-
+        trees::qualify_subscripted(expr);
         match self.side_of(expr)? {
             Side::Job => return Ok(()),
             Side::Constant => {}
@@ -321,11 +279,10 @@ impl Rewriter<'_, '_> {
         if let Expr::CompoundIdentifier(parts) = expr {
             parts.iter_mut().for_each(|part| *part = Ident::with_quote('"', spelled(part)));
         }
-        let text = print(expr)?;
         let inputs = &mut self.splitter.inputs;
-        let index = inputs.iter().position(|existing| *existing == text).unwrap_or(inputs.len());
+        let index = inputs.iter().position(|existing| existing == expr).unwrap_or(inputs.len());
         if index == inputs.len() {
-            inputs.push(text);
+            inputs.push(expr.clone());
         }
         if let Expr::Value(literal) = expr {
             literal.value = Value::Placeholder(format!("${}", index + 1));
@@ -356,7 +313,10 @@ impl VisitorMut for Rewriter<'_, '_> {
 
 #[cfg(test)]
 mod tests {
+    use galoo_query::text_of;
+
     use super::*;
+    use crate::parse::{check_storable, expression};
 
     /// Returns the job's part of an expression with `#` for the start of an input's name, its inputs and its uses.
     fn split(text: &str) -> Result<(String, Vec<String>, Uses), SqlError> {
@@ -365,9 +325,10 @@ mod tests {
         };
         let mut splitter =
             Splitter { alias: "p", keys: &["player_id"], resolve: &resolve, columns: Vec::new(), inputs: Vec::new() };
-        let mut expr = parse(text)?;
+        let mut expr = expression(text);
         let uses = splitter.split(&mut expr)?;
-        Ok((print(&expr)?.replace(INPUT, "#").replace('"', ""), splitter.inputs, uses))
+        check_storable(&expr)?;
+        Ok((text_of(&expr).replace(INPUT, "#").replace('"', ""), splitter.inputs.iter().map(text_of).collect(), uses))
     }
 
     #[test]
@@ -399,7 +360,7 @@ mod tests {
 
     #[test]
     fn strings_keep_their_quotes() {
-        assert_eq!(split(r"'a''''b\''c'").unwrap().0, r"E'a\'\'b\\\'c'");
+        assert_eq!(split(r"'a''''b\''c'").unwrap().0, r"'a''''b\''c'");
     }
 
     #[test]
@@ -420,7 +381,7 @@ mod tests {
             ("coalesce(gold + NULL, 5)", false),
             ("level + 1", false),
         ] {
-            assert_eq!(adds_to(&parse(text).unwrap(), "gold"), expected, "{text}");
+            assert_eq!(adds_to(&expression(text), "gold"), expected, "{text}");
         }
     }
 }

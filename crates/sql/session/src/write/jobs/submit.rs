@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use datafusion::{arrow::array::RecordBatch, common::ParamValues};
+use datafusion::{arrow::array::RecordBatch, common::ParamValues, sql::sqlparser::ast::Query};
 use futures::{FutureExt, TryStreamExt};
 use galoo_node::{GameJobs, NodeError, blocking};
 use galoo_pgtypes::{Type, Value, Zone, format, sqlstate};
@@ -29,13 +29,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     PLAYERS,
     cells::{self, ResultType},
-    compile::{Compiled, STATE, Statement, key_columns, state_column},
+    compile::{Compiled, STATE, Statement, fixed_type, key_columns, state_column},
     evaluate::Evaluator,
     failed,
-    syntax::JobDefinition,
 };
 use crate::{
     SessionRequest, SqlError,
+    parse::write::jobs::JobDefinition,
     transaction::TransactionSnapshot,
     write::{Writer, run::Run, visible::Entries},
 };
@@ -199,7 +199,11 @@ impl RowStore<'_> {
 
 impl Run<'_> {
     /// Compiles a statement against the current columns of its table.
-    pub(super) async fn compile(&self, statement: &Statement<'_>, options: Program) -> Result<Compiled, SqlError> {
+    pub(super) async fn compile(
+        &self,
+        statement: &Statement<'_>,
+        options: Program,
+    ) -> Result<(Compiled, Query), SqlError> {
         let table = statement.table.table.as_str();
         if statement.is_per_cell {
             return statement.compile(&|name: &str| Ok(state_column(name, table != STATE)), options);
@@ -235,8 +239,8 @@ impl Run<'_> {
                 return Err(SqlError::new(sqlstate::UNDEFINED_OBJECT, message));
             }
         }
-        if statement.is_insert() {
-            let width = self.plan(&statement.source, Entries::new(), false).await?.1.fields.len();
+        if let Some(source) = statement.source() {
+            let width = self.plan(source, Entries::new(), false).await?.1.fields.len();
             if width != statement.columns.len() {
                 let message = format!("INSERT has {width} expressions for {} columns", statement.columns.len());
                 return Err(SqlError::new(sqlstate::SYNTAX_ERROR, message));
@@ -244,20 +248,22 @@ impl Run<'_> {
         }
 
         let options = Program { time_zone: self.zone.name().to_owned(), ..options.clone() };
-        let compiled = self.compile(statement, options).await?;
-        let (described, _) = self.plan(&compiled.described, Entries::new(), false).await?;
+        let (compiled, described) = self.compile(statement, options).await?;
+        let (described, _) = self.plan(described, Entries::new(), false).await?;
         if !statement.is_insert() {
             described.check_order()?;
         }
-        for (column, query) in &compiled.integer_writes {
-            self.check_integers(column, query).boxed().await?;
+        for column in compiled.program.columns.iter().filter(|column| fixed_type(column) == Some(Type::Int8)) {
+            if let Some(query) = statement.written_values(&column.name) {
+                self.check_integers(column, query).boxed().await?;
+            }
         }
         Ok(compiled)
     }
 
     /// Fails if `query` returns a fraction for a column of integers. The job would reject those rows and change the
     /// others, so that the statement could not be corrected and run again.
-    async fn check_integers(&self, column: &Column, query: &str) -> Result<(), SqlError> {
+    async fn check_integers(&self, column: &Column, query: Query) -> Result<(), SqlError> {
         // Any other error belongs to the selection, or to a single row.
         let Ok((planned, _)) = self.plan(query, Entries::new(), true).await else { return Ok(()) };
         let kind = cells::result_types(planned.plan.schema().as_arrow())?[0];
@@ -273,11 +279,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Returns a number that differs for a job with another statement or parameter. Whitespace does not count.
-    pub(super) fn fingerprint(&self, statement: &Statement<'_>) -> u64 {
-        let mut texts = statement.texts();
-        texts.push(self.with.to_owned());
-        let mut parts: Vec<String> = texts.iter().map(|text| text.split_whitespace().collect()).collect();
+    /// Returns a number that differs for a job with another statement or parameter.
+    pub(super) fn fingerprint(&self, definition: &JobDefinition) -> u64 {
+        let mut parts = vec![definition.statement_hash.to_string()];
         if let Some(ParamValues::List(values)) = self.values {
             parts.extend(values.iter().map(|value| value.value().to_string()));
         }
@@ -296,7 +300,7 @@ impl Run<'_> {
         let snapshot = TransactionSnapshot::default();
         let settings = Arc::new(Mutex::new(self.writer.settings().with_snapshot(snapshot.clone())));
         let run = Run::new(Writer { settings: &settings, ..self.writer }, self.with, self.values)?;
-        let (planned, _) = run.plan(&compiled.selection, Entries::new(), true).await?;
+        let (planned, _) = run.plan(compiled.selection.clone(), Entries::new(), true).await?;
 
         let types = cells::result_types(planned.plan.schema().as_arrow())?;
         let keys = key_columns(compiled.program.is_per_cell).len();
@@ -375,7 +379,7 @@ impl Run<'_> {
             summary: truncated(&statement.summary()),
             principal: self.writer.identity.access.user_name(&self.writer.identity.user),
             is_dry_run: definition.is_dry_run,
-            fingerprint: if definition.name.is_some() { self.fingerprint(statement) } else { 0 },
+            fingerprint: if definition.name.is_some() { self.fingerprint(definition) } else { 0 },
             ..Job::default()
         };
 

@@ -26,7 +26,7 @@ impl<'a> Writer<'a> {
     /// Adds a view statement to the transaction, and returns its command tag.
     pub(crate) fn define_view(self, statement: Statement) -> BoxFuture<'a, Result<&'static str, SqlError>> {
         async move {
-            let tag = Run::new(self, "", None)?.define_view(statement).await;
+            let tag = Run::new(self, None, None)?.define_view(statement).await;
             self.state(State::release_unchanged);
             tag
         }

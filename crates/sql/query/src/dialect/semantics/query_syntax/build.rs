@@ -14,7 +14,7 @@ use datafusion::{
             Values, VisitorMut, WildcardAdditionalOptions, helpers::attached_token::AttachedToken,
         },
         dialect::PostgreSqlDialect,
-        parser::Parser,
+        parser::{Parser, ParserError},
     },
 };
 
@@ -54,17 +54,25 @@ impl Builder {
 
     /// Parses an expression template. `$1` stands for the first argument.
     pub(super) fn expr(&self, template: &str, arguments: &[&Expr]) -> Result<Expr> {
-        let mut expr = Parser::new(&PostgreSqlDialect {}).try_with_sql(template)?.parse_expr()?;
+        let mut expr = template_parser(template)?.parse_expr()?;
         tree::result(visit_tree_mut(&mut expr, &mut Substitution { build: self, arguments, tables: Vec::new() }))?;
         Ok(expr)
     }
 
     /// Parses a query template. Each of `tables` replaces the first table of that name, under its alias.
     pub(super) fn query(&self, template: &str, arguments: &[&Expr], tables: Vec<(&str, Query)>) -> Result<Query> {
-        let mut query = *Parser::new(&PostgreSqlDialect {}).try_with_sql(template)?.parse_query()?;
+        let mut query = *template_parser(template)?.parse_query()?;
         tree::result(visit_tree_mut(&mut query, &mut Substitution { build: self, arguments, tables }))?;
         Ok(query)
     }
+}
+
+/// Creates a parser in sqlparser's own dialect, which has no budget. Use it only for text of a bounded depth.
+///
+/// # Errors
+/// The text cannot be tokenized.
+pub fn template_parser(template: &str) -> Result<Parser<'static>, ParserError> {
+    Ok(Parser::new(&PostgreSqlDialect {}).with_tokens_with_locations(galoo_tokens::tokenize(template)?))
 }
 
 /// Substitutes after visiting a node's children, so the statement's own parameters are never visited.
@@ -100,27 +108,33 @@ impl VisitorMut for Substitution<'_> {
     }
 }
 
-pub(super) fn quoted(name: &str) -> Ident {
+/// Returns a quoted identifier.
+pub fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
 
-pub(super) fn column(name: &str) -> Expr {
+/// Returns a reference to a column.
+pub fn column(name: &str) -> Expr {
     Expr::Identifier(quoted(name))
 }
 
-pub(super) fn qualified(table: &str, name: &str) -> Expr {
+/// Returns a reference to a column of a table.
+pub fn qualified(table: &str, name: &str) -> Expr {
     Expr::CompoundIdentifier(vec![quoted(table), quoted(name)])
 }
 
-pub(super) fn number(value: usize) -> Expr {
+/// Returns an integer constant.
+pub fn number(value: usize) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }
 
-pub(super) fn text(value: &str) -> Expr {
+/// Returns a string constant.
+pub fn text(value: &str) -> Expr {
     Expr::value(Value::SingleQuotedString(value.to_owned()))
 }
 
-pub(super) fn null() -> Expr {
+/// Returns `NULL`.
+pub fn null() -> Expr {
     Expr::value(Value::Null)
 }
 
@@ -137,12 +151,13 @@ pub(super) fn take_query(from: &mut Query) -> Query {
     mem::replace(from, empty)
 }
 
-pub(super) fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+/// Applies an operator. The operands need no parentheses unless the result is printed.
+pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 /// Joins conditions with `AND` or `OR` into a balanced tree.
-pub(super) fn combine(op: &BinaryOperator, mut conditions: Vec<Expr>) -> Expr {
+pub fn combine(op: &BinaryOperator, mut conditions: Vec<Expr>) -> Expr {
     if conditions.len() < 2 {
         return conditions.pop().unwrap_or_else(|| Expr::value(Value::Boolean(*op == BinaryOperator::And)));
     }
@@ -150,11 +165,13 @@ pub(super) fn combine(op: &BinaryOperator, mut conditions: Vec<Expr>) -> Expr {
     binary(combine(op, conditions), op.clone(), combine(op, right))
 }
 
-pub(super) fn argument(value: Expr) -> FunctionArg {
+/// Returns an unnamed argument.
+pub fn argument(value: Expr) -> FunctionArg {
     FunctionArg::Unnamed(FunctionArgExpr::Expr(value))
 }
 
-pub(super) fn call(name: &str, arguments: Vec<Expr>) -> Expr {
+/// Calls a function with unnamed arguments.
+pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
     call_with(name, arguments.into_iter().map(argument).collect())
 }
 
@@ -171,7 +188,8 @@ pub(super) fn call_with(name: &str, args: Vec<FunctionArg>) -> Expr {
     })
 }
 
-pub(super) fn aliased(expr: Expr, name: &str) -> SelectItem {
+/// Returns `expr AS name`.
+pub fn aliased(expr: Expr, name: &str) -> SelectItem {
     SelectItem::ExprWithAlias { expr, alias: quoted(name) }
 }
 
@@ -192,7 +210,8 @@ pub(super) fn except<'a>(names: impl IntoIterator<Item = &'a String>) -> Wildcar
     WildcardAdditionalOptions { opt_except, ..WildcardAdditionalOptions::default() }
 }
 
-pub(super) fn wildcard() -> SelectItem {
+/// Returns `*`.
+pub fn wildcard() -> SelectItem {
     SelectItem::Wildcard(WildcardAdditionalOptions::default())
 }
 
@@ -204,17 +223,20 @@ pub(super) fn order_by(keys: Vec<OrderByExpr>) -> Option<OrderBy> {
     (!keys.is_empty()).then_some(OrderBy { kind: OrderByKind::Expressions(keys), interpolate: None })
 }
 
-pub(super) fn table_alias(name: &str, columns: &[String]) -> TableAlias {
+/// Returns `AS name (columns)`.
+pub fn table_alias(name: &str, columns: &[String]) -> TableAlias {
     let columns = columns.iter().map(|name| TableAliasColumnDef { name: quoted(name), data_type: None }).collect();
     TableAlias { explicit: true, name: quoted(name), columns, at: None }
 }
 
-pub(super) fn derived(query: Query, name: &str, columns: &[String]) -> TableFactor {
+/// Returns `(query) AS name (columns)`.
+pub fn derived(query: Query, name: &str, columns: &[String]) -> TableFactor {
     let alias = Some(table_alias(name, columns));
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias, sample: None }
 }
 
-pub(super) fn select(projection: Vec<SelectItem>, tables: Vec<TableFactor>) -> Select {
+/// Returns `SELECT projection FROM tables`.
+pub fn select(projection: Vec<SelectItem>, tables: Vec<TableFactor>) -> Select {
     Select {
         select_token: AttachedToken::empty(),
         optimizer_hints: Vec::new(),
@@ -243,7 +265,8 @@ pub(super) fn select(projection: Vec<SelectItem>, tables: Vec<TableFactor>) -> S
     }
 }
 
-pub(super) fn query(body: SetExpr) -> Query {
+/// Returns a query without further clauses.
+pub fn query(body: SetExpr) -> Query {
     Query {
         with: None,
         body: Box::new(body),
@@ -258,6 +281,7 @@ pub(super) fn query(body: SetExpr) -> Query {
     }
 }
 
-pub(super) fn select_query(select: Select) -> Query {
+/// Like [`query`], for a `SELECT`.
+pub fn select_query(select: Select) -> Query {
     query(SetExpr::Select(Box::new(select)))
 }

@@ -1,13 +1,15 @@
 //! Parses `DECLARE`, `FETCH` and `MOVE`.
 
+use std::sync::Arc;
+
 use datafusion::sql::sqlparser::tokenizer::Token;
 use galoo_pgtypes::sqlstate;
 
-use super::{Keywords, Kind, RawStatement, classify, single, syntax_error};
+use super::{Kind, Parsed, Tokens, kind_of, syntax_error};
 use crate::SqlError;
 
 /// A `DECLARE` statement.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Declare {
     /// The name of the cursor.
     pub name: String,
@@ -15,8 +17,8 @@ pub struct Declare {
     pub is_binary: bool,
     /// Whether the cursor stays open after its transaction commits (`WITH HOLD`).
     pub is_held: bool,
-    /// The text of the query.
-    pub query: String,
+    /// The query.
+    pub query: Arc<Parsed>,
 }
 
 /// A `FETCH` or `MOVE` statement.
@@ -41,10 +43,9 @@ pub enum Direction {
     Backward,
 }
 
-pub(super) fn declare(piece: &RawStatement) -> Result<Kind, SqlError> {
+pub(super) fn declare(words: Tokens<'_>) -> Result<Kind, SqlError> {
     let invalid = || syntax_error("expected DECLARE name [options] CURSOR [WITH HOLD] FOR query");
-    let words = Keywords(&piece.tokens);
-    let name = words.identifier(1).ok_or_else(invalid)?;
+    let name = words.identifier_at(1).ok_or_else(invalid)?;
     let mut at = 2;
     let mut is_binary = false;
     loop {
@@ -62,23 +63,23 @@ pub(super) fn declare(piece: &RawStatement) -> Result<Kind, SqlError> {
     if !words.is(at, "for") || !words.begins_query(at + 1) {
         return Err(invalid());
     }
-    let query = piece.text[piece.offsets()?[at + 1]..].to_owned();
-    if classify(&single(&query)?) != Kind::Query {
-        return Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "the query of a cursor cannot write"));
+    match kind_of(words.skip(at + 1)) {
+        Kind::Query(query) => Ok(Kind::Declare(Declare { name, is_binary, is_held, query })),
+        Kind::Refused(error) => Err(error),
+        _ => Err(SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "the query of a cursor cannot write")),
     }
-    Ok(Kind::Declare(Declare { name, is_binary, is_held, query }))
 }
 
-pub(super) fn fetch(words: &Keywords<'_>) -> Result<Fetch, SqlError> {
+pub(super) fn fetch(words: &Tokens<'_>) -> Result<Fetch, SqlError> {
     let invalid = || syntax_error("expected FETCH or MOVE [direction] [FROM] cursor");
-    let last = words.0.len() - 1;
-    let name = words.identifier(last).filter(|_| last > 0).ok_or_else(invalid)?;
+    let last = words.items.len() - 1;
+    let name = words.identifier_at(last).filter(|_| last > 0).ok_or_else(invalid)?;
     let end = last - usize::from(words.is(last - 1, "from") || words.is(last - 1, "in"));
     let keyword = words.at(1);
     let keyword = if end == 1 || keyword == "all" { "" } else { keyword.as_str() };
     let start = 1 + usize::from(!keyword.is_empty());
     let number = |digits: &str| digits.parse::<i64>().map_err(|_| invalid());
-    let count = match &words.0[start..end] {
+    let count = match &words.items[start..end] {
         [] => None,
         [_] if words.is(start, "all") && !matches!(keyword, "absolute" | "relative") => Some(i64::MAX),
         [Token::Number(digits, _)] | [Token::Plus, Token::Number(digits, _)] => Some(number(digits)?),
@@ -103,13 +104,13 @@ mod tests {
     use super::*;
 
     fn kind(sql: &str) -> Kind {
-        classify(&single(sql).unwrap())
+        crate::parse::statement(sql).unwrap().kind
     }
 
     #[test]
     fn a_declaration_keeps_the_text_of_its_query() {
-        let declare =
-            Declare { name: "É".to_owned(), is_binary: true, is_held: true, query: "SELECT 'é'".to_owned() };
+        let Kind::Query(query) = kind("SELECT 'é'") else { panic!("a query") };
+        let declare = Declare { name: "É".to_owned(), is_binary: true, is_held: true, query };
         assert_eq!(kind("DECLARE \"É\" BINARY NO SCROLL CURSOR WITH HOLD FOR SELECT 'é'"), Kind::Declare(declare));
         for (sql, code) in [
             ("declare c cursor for", "42601"),

@@ -2,9 +2,14 @@
 //!
 //! Each is read to its end. Otherwise a `BEGIN` without its semicolon would swallow the statement that follows it.
 
-use datafusion::sql::sqlparser::{dialect::PostgreSqlDialect, keywords::Keyword, parser::Parser, tokenizer::Token};
+use datafusion::sql::sqlparser::{
+    dialect::PostgreSqlDialect,
+    keywords::Keyword,
+    parser::Parser,
+    tokenizer::{Span, Token},
+};
 
-use super::{Keywords, Kind, syntax_error, unsupported};
+use super::{Kind, Tokens, syntax_error, unsupported};
 use crate::{SqlError, session::Scope, transaction::Isolation};
 
 /// The transaction modes that a statement names.
@@ -17,7 +22,7 @@ pub struct Modes {
 }
 
 /// Parses a statement that controls transactions. Returns `None` for any other.
-pub(super) fn parse(words: &Keywords<'_>) -> Option<Result<Kind, SqlError>> {
+pub(super) fn parse(words: &Tokens<'_>) -> Option<Result<Kind, SqlError>> {
     let verb = words.at(0);
     let after_scope = 1 + usize::from(words.is(1, "session") || words.is(1, "local"));
     let length = match verb.as_str() {
@@ -30,7 +35,7 @@ pub(super) fn parse(words: &Keywords<'_>) -> Option<Result<Kind, SqlError>> {
         "set" if words.is(1, "session") && words.is(2, "characteristics") => 3,
         _ => return None,
     };
-    let mut parser = Parser::new(&PostgreSqlDialect {}).with_tokens(words.0[length..].to_vec());
+    let mut parser = Parser::new(&PostgreSqlDialect {}).with_tokens(words.items[length..].to_vec());
     let kind = statement(&verb, words.is(2, "characteristics"), &mut parser);
     Some(kind.and_then(|kind| match parser.peek_token().token {
         Token::EOF => Ok(kind),
@@ -101,5 +106,8 @@ fn savepoint(parser: &mut Parser<'_>, has_noun: bool) -> Result<String, SqlError
     if has_noun && parser.peek_nth_token(1).token != Token::EOF {
         let _ = parser.parse_keyword(Keyword::SAVEPOINT);
     }
-    Keywords(&[parser.next_token().token]).identifier(0).ok_or_else(|| syntax_error("expected the name of a savepoint"))
+    match parser.next_token().token {
+        Token::Word(word) if !word.value.is_empty() => Ok(galoo_query::spelled(&word.into_ident(Span::empty()))),
+        _ => Err(syntax_error("expected the name of a savepoint")),
+    }
 }

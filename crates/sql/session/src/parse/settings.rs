@@ -2,11 +2,11 @@
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use super::{Keywords, Kind, ending_at, syntax, text_of, unended};
+use super::{Kind, Tokens, ending_at, syntax, text_of, unended};
 use crate::session::Scope;
 
 /// Classifies a statement that begins with `SET` and sets no transaction mode.
-pub(super) fn set(words: &Keywords<'_>) -> Kind {
+pub(super) fn set(words: &Tokens<'_>) -> Kind {
     let (scope, at) = match words.at(1).as_str() {
         "session" if words.is(2, "authorization") => return set_role(words, 3),
         "constraints" => return ending_at(words, 4, Kind::Nothing("SET")),
@@ -18,7 +18,7 @@ pub(super) fn set(words: &Keywords<'_>) -> Kind {
         return set_role(words, at + 2);
     }
     if words.is(at, "role") || words.is(at, "session_authorization") {
-        let is_assigned = words.0.get(at + 1) == Some(&Token::Eq) || words.is(at + 1, "to");
+        let is_assigned = words.items.get(at + 1) == Some(&Token::Eq) || words.is(at + 1, "to");
         return set_role(words, at + 1 + usize::from(is_assigned));
     }
     let (name, rest) = if words.is(at, "time") && words.is(at + 1, "zone") {
@@ -27,14 +27,15 @@ pub(super) fn set(words: &Keywords<'_>) -> Kind {
         ("client_encoding".to_owned(), at + 1)
     } else {
         let (name, next) = words.name(at);
-        let is_assigned = matches!(words.0.get(next), Some(Token::Eq)) || words.is(next, "to");
+        let is_assigned = matches!(words.items.get(next), Some(Token::Eq)) || words.is(next, "to");
         if name.is_empty() || !is_assigned {
             return syntax("SET needs a name and = or TO");
         }
         (name, next + 1)
     };
+    let shown = if name.eq_ignore_ascii_case("search_path") { schema_text } else { text_of };
     let values: Vec<String> =
-        words.0.get(rest..).unwrap_or_default().iter().filter(|token| **token != Token::Comma).map(text_of).collect();
+        words.skip(rest).items.iter().filter(|token| **token != Token::Comma).map(shown).collect();
     let value = match values.as_slice() {
         [] => return syntax("SET needs a value"),
         [only] if only.eq_ignore_ascii_case("default") || only.eq_ignore_ascii_case("local") => None,
@@ -48,15 +49,27 @@ pub(super) fn set(words: &Keywords<'_>) -> Kind {
             Some(format!("INTERVAL '{offset}{}'", if is_hours { " hours" } else { "" }))
         }
         // Commas separate the values of a list.
-        values if words.0.len() - rest != 2 * values.len() - 1 => return Kind::Refused(unended("set")),
+        values if words.items.len() - rest != 2 * values.len() - 1 => return Kind::Refused(unended("set")),
         values => Some(values.join(", ")),
     };
     Kind::Set { scope, name, value }
 }
 
+/// Returns an item of `search_path` as PostgreSQL shows it, in quotes if they preserve its case.
+fn schema_text(token: &Token) -> String {
+    let name = text_of(token);
+    let is_folded = matches!(token, Token::Word(word) if word.quote_style.is_none());
+    match name.contains(|char: char| char.is_ascii_uppercase() || char == '$') {
+        _ if is_folded => name.to_ascii_lowercase(),
+        // A string with commas is taken for the list that its author means.
+        true if !name.contains(',') => format!("\"{name}\""),
+        _ => name,
+    }
+}
+
 /// Classifies a statement that ends with the name of a role at the index `at`.
-fn set_role(words: &Keywords<'_>, at: usize) -> Kind {
-    let Some(name) = words.identifier(at).or_else(|| words.0.get(at).map(text_of)) else {
+fn set_role(words: &Tokens<'_>, at: usize) -> Kind {
+    let Some(name) = words.identifier_at(at).or_else(|| words.items.get(at).map(text_of)) else {
         return syntax("SET needs a value");
     };
     let is_reset = name == "none" || words.is(at, "default");
@@ -64,7 +77,7 @@ fn set_role(words: &Keywords<'_>, at: usize) -> Kind {
 }
 
 /// Classifies a statement that begins with `SHOW` and is no listing.
-pub(super) fn show(words: &Keywords<'_>) -> Kind {
+pub(super) fn show(words: &Tokens<'_>) -> Kind {
     let (name, length) = match words.at(1).as_str() {
         "all" => return ending_at(words, 2, Kind::ShowAll),
         "time" if words.is(2, "zone") => ("TimeZone".to_owned(), 3),

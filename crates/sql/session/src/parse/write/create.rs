@@ -2,20 +2,20 @@
 
 use datafusion::{
     arrow::datatypes::{DataType, Field},
-    sql::sqlparser::tokenizer::Token,
+    sql::sqlparser::{ast::Query, parser::Parser, tokenizer::Token},
 };
 use galoo_pgtypes::{Type, sqlstate};
 
-use super::{
-    convert,
-    definition::{Definition, Key, KeyKind, Rule},
-    indexes,
-    syntax::{Action, Name, name},
-    table::OnCommit,
-    tokens::Tokens,
-    unsupported,
+use super::{Action, Name, indexes, name};
+use crate::{
+    SqlError,
+    parse::{Tokens, fragments::read_all, unsupported},
+    write::{
+        TEMP_SCHEMA, convert,
+        definition::{Definition, Key, KeyKind, Rule},
+        table::OnCommit,
+    },
 };
-use crate::SqlError;
 
 /// The keywords that begin a column constraint.
 const CONSTRAINTS: &[&str] = &[
@@ -37,22 +37,22 @@ const LACKING: &[&str] =
 
 /// A statement that creates a table.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Create {
-    pub(super) table: Name,
-    pub(super) is_temp: bool,
-    pub(super) if_not_exists: bool,
-    pub(super) on_commit: OnCommit,
+pub(crate) struct Create {
+    pub(crate) table: Name,
+    pub(crate) is_temp: bool,
+    pub(crate) if_not_exists: bool,
+    pub(crate) on_commit: OnCommit,
     /// The option `player_column`.
-    pub(super) player_column: Option<String>,
-    pub(super) contents: Contents,
+    pub(crate) player_column: Option<String>,
+    pub(crate) contents: Contents,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Contents {
+pub(crate) enum Contents {
     Columns(Definition),
     /// A query, and the names that replace those of its leading columns.
     Query {
-        text: String,
+        query: Box<Query>,
         names: Vec<String>,
         has_data: bool,
     },
@@ -62,7 +62,7 @@ pub(super) enum Contents {
 pub(super) fn parse(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
     let is_unique = rest.eat("unique");
     if is_unique || rest.peek(&["index"]).is_some() {
-        return indexes::syntax::parse(rest, is_unique).map(Action::Index);
+        return indexes::parse(rest, is_unique).map(Action::Index);
     }
     let is_temp = is_temp(&mut rest);
     rest.expect("table")?;
@@ -78,7 +78,7 @@ pub(super) fn parse(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
     } else {
         rest.eat("on commit preserve rows").then_some(OnCommit::PreserveRows)
     };
-    let is_temp = is_temp || table.qualifiers.last().is_some_and(|schema| schema == super::TEMP_SCHEMA);
+    let is_temp = is_temp || table.qualifiers.last().is_some_and(|schema| schema == TEMP_SCHEMA);
     if on_commit.is_some() && !is_temp {
         return Err(SqlError::new(
             sqlstate::INVALID_TABLE_DEFINITION,
@@ -86,9 +86,9 @@ pub(super) fn parse(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
         ));
     }
     let contents = if rest.eat("as") {
-        let text = rest.until(&["with data", "with no data"]).required()?;
+        let query = rest.until(&["with data", "with no data"]).query()?;
         let has_data = rest.eat("with data") || !rest.eat("with no data");
-        Contents::Query { text, names: listed.names()?, has_data }
+        Contents::Query { query, names: listed.names()?, has_data }
     } else {
         Contents::Columns(definition(table.unqualified(), columns.ok_or_else(|| rest.unexpected())?)?)
     };
@@ -105,7 +105,7 @@ fn player_column(rest: &mut Tokens<'_>) -> Result<String, SqlError> {
         return Err(other());
     }
     let column = match options.items.first() {
-        Some((Token::SingleQuotedString(text), _)) => {
+        Some(Token::SingleQuotedString(text)) => {
             let text = text.clone();
             options.advance(1);
             text
@@ -117,13 +117,16 @@ fn player_column(rest: &mut Tokens<'_>) -> Result<String, SqlError> {
 
 /// Parses `SELECT ... INTO table ...`.
 pub(super) fn select_into(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
-    let head = rest.until(&["into"]).text();
+    let bytes = rest.text().len();
+    let head = rest.until(&["into"]);
     rest.expect("into")?;
     let is_temp = is_temp(&mut rest);
     rest.eat("table");
     let table = name(&mut rest)?;
-    let is_temp = is_temp || table.qualifiers.last().is_some_and(|schema| schema == super::TEMP_SCHEMA);
-    let contents = Contents::Query { text: format!("{head} {}", rest.text()), names: Vec::new(), has_data: true };
+    let is_temp = is_temp || table.qualifiers.last().is_some_and(|schema| schema == TEMP_SCHEMA);
+    let query = read_all(head.located().chain(rest.located()).collect(), bytes, Parser::parse_query)?;
+    galoo_query::limits::check_syntax(&query)?;
+    let contents = Contents::Query { query, names: Vec::new(), has_data: true };
     let on_commit = OnCommit::default();
     Ok(Action::Create(Create { table, is_temp, if_not_exists: false, on_commit, player_column: None, contents }))
 }
@@ -173,7 +176,7 @@ fn definition(table: &str, columns: Tokens<'_>) -> Result<Definition, SqlError> 
             } else if item.eat("default null") {
                 item.until(CONSTRAINTS);
             } else if item.eat("default") {
-                rule.default = Some(item.until(CONSTRAINTS).required()?);
+                rule.default = Some(item.until(CONSTRAINTS).required()?.to_owned());
             } else if !item.eat("null") {
                 end(item)?;
             }

@@ -9,10 +9,8 @@ use galoo_auth::{Verifier, check_user_name};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::access::{Grant, Subject};
 
-use crate::{
-    SqlError,
-    statement::{Keywords, syntax_error, text_of},
-};
+use super::{Tokens, syntax_error, text_of};
+use crate::SqlError;
 
 /// A password from a statement: either plain text or a verifier that the client computed.
 #[derive(Clone, PartialEq, Eq)]
@@ -90,25 +88,24 @@ impl UserChange {
     }
 
     /// Parses a user management statement. Returns `None` for any other statement.
-    pub(crate) fn parse(tokens: &[Token]) -> Option<Result<Self, SqlError>> {
-        let words = Keywords(tokens);
+    pub(super) fn parse(words: &Tokens<'_>) -> Option<Result<Self, SqlError>> {
         let verb = words.at(0);
         // `CREATE USER MAPPING FOR` is about foreign servers.
         let is_mapping = words.is(2, "mapping") && ["for", "if"].contains(&words.at(3).as_str());
         let is_about_users = ["user", "role"].contains(&words.at(1).as_str()) && !is_mapping;
-        (is_about_users && ["create", "alter", "drop"].contains(&verb.as_str())).then(|| Self::read(&verb, &words))
+        (is_about_users && ["create", "alter", "drop"].contains(&verb.as_str())).then(|| Self::read(&verb, words))
     }
 
-    fn read(verb: &str, words: &Keywords<'_>) -> Result<Self, SqlError> {
+    fn read(verb: &str, words: &Tokens<'_>) -> Result<Self, SqlError> {
         let if_exists = verb == "drop" && words.is(2, "if") && words.is(3, "exists");
         let at = if if_exists { 4 } else { 2 };
-        let name = match words.0.get(at) {
+        let name = match words.items.get(at) {
             // An empty name fails the check of names, which states the rules.
-            Some(Token::Word(_)) => words.identifier(at).unwrap_or_default(),
+            Some(Token::Word(_)) => words.identifier_at(at).unwrap_or_default(),
             _ => return Err(syntax_error("expected a user name")),
         };
         check_user_name(&name)?;
-        let options = words.0.get(at + 1..).unwrap_or_default();
+        let options = words.items.get(at + 1..).unwrap_or_default();
         if verb == "drop" {
             return match options {
                 [] => Ok(Self::Drop { name, if_exists }),
@@ -147,10 +144,10 @@ fn is_word(token: &Token, text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statement::{Kind, classify, split};
+    use crate::parse::{Kind, statement};
 
     fn change(sql: &str) -> Result<UserChange, SqlError> {
-        match classify(&split(sql).unwrap()[0]) {
+        match statement(sql).unwrap().kind {
             Kind::User(change) => change,
             other => panic!("{sql}: {other:?}"),
         }
@@ -167,7 +164,7 @@ mod tests {
         assert_eq!(altered, Ok(UserChange::Alter("Ann B".to_owned(), secret())));
         let dropped = |if_exists| Ok(UserChange::Drop { name: "ann".to_owned(), if_exists });
         assert_eq!((change("drop user ann"), change("DROP ROLE IF EXISTS ann")), (dropped(false), dropped(true)));
-        assert!(matches!(classify(&split("create user mapping for ann server s").unwrap()[0]), Kind::Refused(_)));
+        assert!(matches!(statement("create user mapping for ann server s").unwrap().kind, Kind::Refused(_)));
     }
 
     #[test]

@@ -7,12 +7,14 @@ use galoo_proto::{
     value::ValueKind,
 };
 
-use super::{Action, IfExists, IngestChange, Setting};
+use super::{
+    Tokens,
+    options::{Options, retention_ms, string},
+    syntax_error,
+};
 use crate::{
     SqlError,
-    pipes::options::{Options, retention_ms, string},
-    statement::{Keywords, RawStatement, syntax_error},
-    write::tokens::{self, Tokens},
+    ingest::{Action, IfExists, IngestChange, Setting},
 };
 
 /// The types of properties.
@@ -31,25 +33,21 @@ const TYPES: [(&str, ValueKind); 12] = [
     ("json", ValueKind::Any),
 ];
 
-impl IngestChange {
-    /// Parses a statement about an ingest policy or the quarantine. Returns `None` for any other statement.
-    pub(crate) fn parse(piece: &RawStatement) -> Option<Result<Self, SqlError>> {
-        let words = Keywords(&piece.tokens);
-        let noun_at = if words.is(1, "or") && words.is(2, "replace") { 3 } else { 1 };
-        let is_own = match words.at(0).as_str() {
-            "create" | "alter" | "drop" => {
-                words.is(noun_at, "ingest") || (words.is(noun_at, "event") && words.is(noun_at + 1, "type"))
-            }
-            "replay" | "purge" => true,
-            _ => false,
-        };
-        is_own.then(|| -> Result<Self, SqlError> {
-            let items = tokens::tokenize(&piece.text)?;
-            let mut rest = Tokens { source: &piece.text, items: &items };
-            let action = statement(&mut rest)?;
-            rest.end().map(|()| Self(action))
-        })
-    }
+/// Parses a statement about an ingest policy or the quarantine. Returns `None` for any other statement.
+pub(super) fn parse(words: Tokens<'_>) -> Option<Result<IngestChange, SqlError>> {
+    let noun_at = if words.is(1, "or") && words.is(2, "replace") { 3 } else { 1 };
+    let is_own = match words.at(0).as_str() {
+        "create" | "alter" | "drop" => {
+            words.is(noun_at, "ingest") || (words.is(noun_at, "event") && words.is(noun_at + 1, "type"))
+        }
+        "replay" | "purge" => true,
+        _ => false,
+    };
+    is_own.then(|| {
+        let mut rest = words.balanced()?;
+        let action = statement(&mut rest)?;
+        rest.end().map(|()| IngestChange(action))
+    })
 }
 
 /// Returns a syntax error at the next token.
@@ -137,7 +135,7 @@ const ACTIONS: &str = "allow, warn, quarantine, reject or default";
 
 fn event_type(rest: &mut Tokens<'_>) -> Result<EventType, SqlError> {
     let mut declared = EventType { name: name(rest)?, ..EventType::default() };
-    if matches!(rest.items.first(), Some((Token::LParen, _))) {
+    if matches!(rest.items.first(), Some(Token::LParen)) {
         declared.properties = list(rest, property)?;
     }
     let mut options = Options::parse(rest, "with")?;
@@ -170,7 +168,7 @@ fn property(rest: &mut Tokens<'_>) -> Result<PropertySchema, SqlError> {
 /// Consumes a number, and returns it as JSON text.
 fn number(rest: &mut Tokens<'_>) -> Result<String, SqlError> {
     let sign = if rest.eat_token(&Token::Minus) { "-" } else { "" };
-    let Some((Token::Number(digits, _), _)) = rest.items.first() else { return Err(expected(rest, "a number")) };
+    let Some(Token::Number(digits, _)) = rest.items.first() else { return Err(expected(rest, "a number")) };
     let text = format!("{sign}{digits}");
     let float = || serde_json::Number::from_f64(text.parse().ok()?);
     let parsed = text.parse::<i64>().ok().map(serde_json::Number::from).or_else(float);
@@ -258,10 +256,10 @@ fn settings(mut options: Options) -> Result<Vec<Setting>, SqlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statement::single;
+    use crate::parse::Source;
 
     fn parsed(sql: &str) -> Result<Action, SqlError> {
-        IngestChange::parse(&single(sql).unwrap()).unwrap().map(|change| change.0)
+        parse(Source::new(sql).unwrap().tokens()).unwrap().map(|change| change.0)
     }
 
     #[test]

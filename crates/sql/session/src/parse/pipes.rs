@@ -13,13 +13,13 @@ use galoo_proto::{
 };
 
 use super::{
-    Action, PipeChange,
+    Tokens,
     options::{Options, duration_ms, invalid, retention_ms, string},
+    syntax_error,
 };
 use crate::{
     SqlError,
-    statement::{Keywords, RawStatement, syntax_error},
-    write::tokens::{self, Tokens},
+    pipes::{Action, PipeChange},
 };
 
 /// The options of a source that map a record's fields, which are the flags of `galoo import`.
@@ -30,41 +30,33 @@ const EVERY_MS_DEFAULT: u64 = 60_000;
 /// The description of a valid duration in errors.
 pub(super) const DURATION: &str = "a positive duration such as '30 seconds', '6min' or '180d', without months or years";
 
-impl PipeChange {
-    /// Parses a statement about a topic or a pipe. Returns `None` for any other statement.
-    pub(crate) fn parse(piece: &RawStatement) -> Option<Result<Self, SqlError>> {
-        let words = Keywords(&piece.tokens);
-        let verb = Some(words.at(0)).filter(|verb| ["create", "alter", "drop"].contains(&verb.as_str()))?;
-        let replaces = words.is(1, "or") && words.is(2, "replace");
-        if verb == "alter" && words.is(1, "family") {
-            let parse = |items: Vec<tokens::Located>| alter_family(Tokens { source: &piece.text, items: &items });
-            return Some(tokens::tokenize(&piece.text).and_then(parse));
-        }
-        let kind = match words.at(if replaces { 3 } else { 1 }).as_str() {
-            "topic" => None,
-            "source" => Some(PipeKind::Source),
-            "sink" => Some(PipeKind::Sink),
-            "alert" => Some(PipeKind::Alert),
-            "schedule" => Some(PipeKind::Schedule),
-            _ => return None,
-        };
-        if replaces {
-            let error = SqlError::new(
-                sqlstate::FEATURE_NOT_SUPPORTED,
-                "OR REPLACE is not supported for topics, sources, sinks, alerts and schedules",
-            );
-            return Some(Err(error.with_hint("run DROP first")));
-        }
-        if piece.text.len() > PIPE_BYTES_MAX {
-            let message = format!("the statement has {} bytes; the limit is {PIPE_BYTES_MAX}", piece.text.len());
-            return Some(Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)));
-        }
-        Some(tokens::tokenize(&piece.text).and_then(|items| {
-            let mut rest = Tokens { source: &piece.text, items: &items };
-            rest.advance(2);
-            statement(&verb, kind, rest)
-        }))
+/// Parses a statement about a topic or a pipe. Returns `None` for any other statement.
+pub(super) fn parse(words: Tokens<'_>) -> Option<Result<PipeChange, SqlError>> {
+    let verb = Some(words.at(0)).filter(|verb| ["create", "alter", "drop"].contains(&verb.as_str()))?;
+    let replaces = words.is(1, "or") && words.is(2, "replace");
+    if verb == "alter" && words.is(1, "family") {
+        return Some(words.balanced().and_then(alter_family));
     }
+    let kind = match words.at(if replaces { 3 } else { 1 }).as_str() {
+        "topic" => None,
+        "source" => Some(PipeKind::Source),
+        "sink" => Some(PipeKind::Sink),
+        "alert" => Some(PipeKind::Alert),
+        "schedule" => Some(PipeKind::Schedule),
+        _ => return None,
+    };
+    if replaces {
+        let error = SqlError::new(
+            sqlstate::FEATURE_NOT_SUPPORTED,
+            "OR REPLACE is not supported for topics, sources, sinks, alerts and schedules",
+        );
+        return Some(Err(error.with_hint("run DROP first")));
+    }
+    if words.text().len() > PIPE_BYTES_MAX {
+        let message = format!("the statement has {} bytes; the limit is {PIPE_BYTES_MAX}", words.text().len());
+        return Some(Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message)));
+    }
+    Some(words.balanced().and_then(|rest| statement(&verb, kind, rest.skip(2))))
 }
 
 pub(super) fn expected(description: &str) -> SqlError {
@@ -111,8 +103,8 @@ fn statement(verb: &str, kind: Option<PipeKind>, mut rest: Tokens<'_>) -> Result
 }
 
 fn end(rest: &Tokens<'_>) -> Result<(), SqlError> {
-    let Some((_, range)) = rest.items.first() else { return Ok(()) };
-    let position = rest.source.get(..range.start).map_or(0, |before| before.chars().count()) + 1;
+    let Some(next) = rest.positions.first() else { return Ok(()) };
+    let position = rest.source.get(..next.bytes.start).map_or(0, |before| before.chars().count()) + 1;
     Err(expected(&format!("the end of the statement at character {position}"))
         .with_hint("options belong in WITH (name = value, ...), and a name with a dot or a hyphen in double quotes"))
 }
@@ -299,7 +291,7 @@ fn with_thresholds(old: Files, options: &mut Options) -> Result<Files, SqlError>
 fn sink(rest: &mut Tokens<'_>) -> Result<Sink, SqlError> {
     const DESTINATIONS: [&str; 3] = ["to topic", "to webhook", "to files"];
     let changes = change_feed(rest)?;
-    let filter_text = if rest.eat("where") { rest.until(&DESTINATIONS).required()? } else { String::new() };
+    let filter_text = if rest.eat("where") { rest.until(&DESTINATIONS).required()?.to_owned() } else { String::new() };
     let phrase = rest.peek(&DESTINATIONS).ok_or_else(|| expected("TO TOPIC, TO WEBHOOK or TO FILES"))?;
     rest.advance(2);
     let target = match phrase {
@@ -359,10 +351,10 @@ fn alert(rest: &mut Tokens<'_>) -> Result<Alert, SqlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statement::{Kind, classify, single};
+    use crate::parse::{self, Kind};
 
     fn change(sql: &str) -> Result<PipeChange, SqlError> {
-        match classify(&single(sql).unwrap()) {
+        match parse::statement(sql).unwrap().kind {
             Kind::Pipe(change) => change,
             other => panic!("{sql}: {other:?}"),
         }
@@ -410,7 +402,7 @@ mod tests {
         ] {
             assert_eq!(change(sql), Ok(PipeChange { name: name.to_owned(), is_conditional, action }), "{sql}");
         }
-        assert_eq!(single("SHOW sinks").unwrap().text, "SELECT * FROM galoo.sinks");
+        assert!(matches!(parse::statement("SHOW sinks").unwrap().kind, Kind::Query(_)));
     }
 
     #[test]
@@ -538,7 +530,7 @@ mod tests {
     fn activity_views_do_not_show_secrets() {
         for start in ["CREATE SINK s", "CREATE SINK", "CREATE SINKS s", "PREPARE p AS CREATE SINK s"] {
             let sql = format!("{start} TO WEBHOOK 'u' WITH (secret = 'hunter2')");
-            let shown = classify(&single(&sql).unwrap()).shown(&sql).into_owned();
+            let shown = parse::statement(&sql).unwrap().shown().into_owned();
             assert!(!shown.contains("hunter2"), "{shown}");
         }
     }

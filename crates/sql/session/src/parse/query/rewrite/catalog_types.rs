@@ -149,7 +149,7 @@ fn send_vectors_as_text(statement: &mut Statement) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::statements_in;
+    use crate::parse::stored_query;
 
     #[test]
     fn catalog_types_are_rewritten() {
@@ -160,9 +160,9 @@ mod tests {
             ("select indkey from pg_index i", "SELECT array_to_string(indkey, ' ') AS indkey FROM pg_index i"),
             ("select indkey from (select 1) i", "SELECT indkey FROM (SELECT 1) i"),
         ] {
-            let mut statement = statements_in(sql).unwrap().remove(0);
+            let mut statement = Statement::Query(stored_query(sql).unwrap());
             apply(&mut statement);
-            assert_eq!(statement, statements_in(rewritten).unwrap().remove(0), "{sql}");
+            assert_eq!(statement, Statement::Query(stored_query(rewritten).unwrap()), "{sql}");
         }
     }
 }

@@ -120,12 +120,10 @@ fn unnamed(expr: &Expr) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::sql::sqlparser::{dialect::PostgreSqlDialect, parser::Parser};
-
     use super::*;
 
     fn names(sql: &str, count: usize) -> Vec<Option<String>> {
-        let mut statement = Parser::parse_sql(&PostgreSqlDialect {}, sql).unwrap().remove(0);
+        let mut statement = Statement::Query(crate::parse::stored_query(sql).unwrap());
         let names = prepare(&mut statement);
         (0..count).map(|index| names.get(index, count).map(str::to_owned)).collect()
     }
@@ -188,7 +186,7 @@ mod tests {
 
     #[test]
     fn duplicate_columns_are_aliased_only_in_the_plan() {
-        let mut statement = Parser::parse_sql(&PostgreSqlDialect {}, "select a, a, 1, 1 from t").unwrap().remove(0);
+        let mut statement = Statement::Query(crate::parse::stored_query("select a, a, 1, 1 from t").unwrap());
         let names = prepare(&mut statement);
         assert_eq!(names.get(1, 4), Some("a"));
         assert_eq!(names.get(3, 4), Some("?column?"));

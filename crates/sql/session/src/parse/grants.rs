@@ -11,7 +11,7 @@ use galoo_auth::check_user_name;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::access::{Grant, Role, Subject, grant::Target, subject::Kind};
 
-use super::{Keywords, UserChange, syntax_error};
+use super::{Tokens, UserChange, syntax_error};
 use crate::SqlError;
 
 /// The number of hexadecimal digits in the id of an API key.
@@ -29,20 +29,21 @@ const ROLES: [Role; 8] = [
 ];
 
 /// Parses a statement that begins with `GRANT` or `REVOKE`.
-pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
+pub(super) fn parse(words: &Tokens<'_>) -> Result<UserChange, SqlError> {
     let is_grant = words.is(0, "grant");
     let (verb, preposition) = if is_grant { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
-    let name = |at: usize| match words.0.get(at)? {
+    let name = |at: usize| match words.items.get(at)? {
         Token::SingleQuotedString(text) => Some(text.clone()),
-        _ => words.identifier(at),
+        _ => words.identifier_at(at),
     };
-    let role = ROLES.into_iter().find(|role| words.identifier(1).as_deref() == Some(role.name())).ok_or_else(|| {
-        SqlError::new(
-            sqlstate::FEATURE_NOT_SUPPORTED,
-            format!("{verb} of privileges or of this role is not supported by galoo"),
-        )
-        .with_hint("the roles are ingest, backend, analyst, viewer, repair, export, monitor and operator")
-    })?;
+    let role =
+        ROLES.into_iter().find(|role| words.identifier_at(1).as_deref() == Some(role.name())).ok_or_else(|| {
+            SqlError::new(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                format!("{verb} of privileges or of this role is not supported by galoo"),
+            )
+            .with_hint("the roles are ingest, backend, analyst, viewer, repair, export, monitor and operator")
+        })?;
     let invalid = || {
         let target = "[ON GAME name | ON TOPICS 'pattern' | ON DESTINATION 'prefix']";
         syntax_error(&format!("expected {verb} role {target} {preposition} user or KEY 'id'"))
@@ -55,7 +56,7 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
         _ => return Err(invalid()),
     };
     let at = if target.is_some() { 5 } else { 2 };
-    let last = words.0.len() - 1;
+    let last = words.items.len() - 1;
     let grantee = name(last).filter(|_| words.at(at).eq_ignore_ascii_case(preposition)).ok_or_else(invalid)?;
     let subject = match (last.saturating_sub(at), words.at(at + 1).as_str()) {
         (1, _) | (2, "user") if check_user_name(&grantee).is_ok() => Subject::new(Kind::User, &grantee),
@@ -73,7 +74,7 @@ pub(super) fn parse(words: &Keywords<'_>) -> Result<UserChange, SqlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statement::single;
+    use crate::parse::Source;
 
     #[test]
     fn every_form_is_parsed_or_rejected() {
@@ -92,7 +93,7 @@ mod tests {
             ("GRANT analyst TO ann", Err("22023")),
             ("GRANT operator ON GAME rpg TO ann", Err("22023")),
         ] {
-            let parsed = parse(&Keywords(&single(sql).unwrap().tokens));
+            let parsed = parse(&Source::new(sql).unwrap().tokens());
             assert_eq!(
                 parsed.map(|change| change.to_string()).map_err(|error| error.code),
                 expected.map(str::to_owned)

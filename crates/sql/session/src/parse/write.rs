@@ -1,33 +1,35 @@
-//! Parses write statements. `CREATE TABLE` continues in [`super::create`].
+//! Parses write statements. A write is divided into clauses at its keywords outside parentheses.
 
-use datafusion::sql::sqlparser::tokenizer::Token;
+pub(crate) mod create;
+pub(crate) mod indexes;
+pub(crate) mod jobs;
+pub(crate) mod relations;
+
+use datafusion::sql::sqlparser::{
+    ast::{Expr, Query, TableWithJoins, UnaryOperator, Value, With},
+    tokenizer::Token,
+};
 use galoo_pgtypes::sqlstate;
 use galoo_query::schemas::{is_user_schema, stored_name};
 
-use super::{
-    create::{self, Create},
-    indexes::syntax::CreateIndex,
-    jobs::syntax::{self as job_syntax, Control, JobDefinition},
-    relations::syntax as relation_syntax,
-    tokens::{self, Tokens},
-    unsupported,
+use self::{
+    create::Create,
+    indexes::CreateIndex,
+    jobs::{Control, JobDefinition},
 };
-use crate::{
-    SqlError,
-    copy::Copy,
-    statement::{Keywords, RawStatement, syntax_error},
-};
+use super::{Tokens, copy, syntax_error, tokens, unsupported};
+use crate::{SqlError, copy::Copy, search_path::Use, trees};
 
 /// A parsed statement that changes events, player state, a job, an index, a lookup table or a temporary table.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Write {
-    /// The leading `WITH` clause, or an empty string.
-    pub(super) with: String,
-    pub(super) action: Action,
+    /// The leading `WITH` clause.
+    pub(crate) with: Option<With>,
+    pub(crate) action: Action,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     Create(Create),
     Index(CreateIndex),
     DropIndex {
@@ -40,7 +42,7 @@ pub(super) enum Action {
         cascade: bool,
     },
     /// A statement about schemas, names or comments.
-    Relations(relation_syntax::Statement),
+    Relations(relations::Statement),
     Truncate(Vec<Name>),
     Insert {
         table: Name,
@@ -64,15 +66,15 @@ pub(super) enum Action {
 
 /// A table's name, with the qualifiers that precede it.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Name {
-    pub(super) qualifiers: Vec<String>,
+pub(crate) struct Name {
+    pub(crate) qualifiers: Vec<String>,
     /// The stored name, which includes a user's schema.
-    pub(super) table: String,
+    pub(crate) table: String,
 }
 
 impl Name {
     /// Returns the name without its schema.
-    pub(super) fn unqualified(&self) -> &str {
+    pub(crate) fn unqualified(&self) -> &str {
         let schema = self.qualifiers.last().filter(|schema| is_user_schema(schema));
         &self.table[schema.map_or(0, |schema| schema.len() + 1)..]
     }
@@ -80,60 +82,84 @@ impl Name {
 
 /// The rows of an `INSERT`.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Values(Vec<Vec<Cell>>),
-    Query(String),
+    Query(Box<Query>),
 }
 
 /// One item of a `VALUES` row. Only an `Expression` needs the query planner.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Cell {
+pub(crate) enum Cell {
     Default,
     Null,
     Bool(bool),
     Number(String),
     Text(String),
     Parameter(String),
-    Expression(String),
+    Expression(Box<Expr>),
 }
 
 /// An `ON CONFLICT` clause.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Conflict {
-    pub(super) columns: Vec<String>,
-    pub(super) constraint: Option<String>,
+pub(crate) struct Conflict {
+    pub(crate) columns: Vec<String>,
+    pub(crate) constraint: Option<String>,
     /// `None` for `DO NOTHING`.
-    pub(super) update: Option<Change>,
+    pub(crate) update: Option<Change>,
 }
 
 /// The clauses of `UPDATE`, `DELETE` or `DO UPDATE`.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Change {
-    pub(super) alias: String,
+pub(crate) struct Change {
+    pub(crate) alias: String,
     /// Columns and their expressions. `None` stands for `DEFAULT`.
-    pub(super) assignments: Vec<(String, Option<String>)>,
+    pub(crate) assignments: Vec<(String, Option<Expr>)>,
     /// The `FROM` or `USING` list.
-    pub(super) from: Option<String>,
-    pub(super) filter: Option<String>,
+    pub(crate) from: Vec<TableWithJoins>,
+    pub(crate) filter: Option<Box<Expr>>,
 }
 
 impl Write {
-    /// Parses a statement. Returns `None` if it is not a write.
-    pub(crate) fn parse(piece: &RawStatement) -> Option<Result<Self, SqlError>> {
-        is_write(&piece.tokens).then(|| {
-            let items = tokens::tokenize(&piece.text)?;
-            statement(Tokens { source: &piece.text, items: &items })
-        })
-    }
-
-    /// Whether the statement is `COPY ... FROM STDIN`, which [`super::Writer::begin_copy`] runs.
+    /// Whether the statement is `COPY ... FROM STDIN`, which [`crate::write::Writer::begin_copy`] runs.
     pub fn is_copy(&self) -> bool {
         matches!(self.action, Action::Copy { .. })
     }
 }
 
-fn is_write(tokens: &[Token]) -> bool {
-    let words = Keywords(tokens);
+impl Action {
+    /// Returns the names of the tables and views that the statement creates or changes.
+    pub(crate) fn targets_mut(&mut self) -> Vec<(&mut Name, Use)> {
+        use relations::Statement::{Comment, CreateSchema, DropSchemas, Rename};
+        match self {
+            Self::Create(Create { table, is_temp: false, .. }) => vec![(table, Use::Create)],
+            Self::Index(CreateIndex { table, .. })
+            | Self::Insert { table, .. }
+            | Self::Update(table, _)
+            | Self::Delete(table, _)
+            | Self::Copy { table, .. }
+            | Self::Relations(Rename { relation: table, .. } | Comment { relation: table, .. }) => {
+                vec![(table, Use::Change)]
+            }
+            Self::Drop { tables, .. } | Self::Truncate(tables) => {
+                tables.iter_mut().map(|table| (table, Use::Change)).collect()
+            }
+            Self::CreateJob(_, change) => change.targets_mut(),
+            Self::Create(_)
+            | Self::DropIndex { .. }
+            | Self::Relations(CreateSchema { .. } | DropSchemas { .. })
+            | Self::DiscardTemp
+            | Self::ControlJob(..) => Vec::new(),
+        }
+    }
+}
+
+/// Parses a statement. Returns `None` if it is not a write.
+pub(super) fn parse(words: Tokens<'_>) -> Option<Result<Write, SqlError>> {
+    is_write(words).then(|| statement(words.balanced()?))
+}
+
+fn is_write(words: Tokens<'_>) -> bool {
+    let tokens = words.items;
     let has_outside = |is_match: &dyn Fn(usize) -> bool| {
         let mut depth = 0;
         tokens.iter().enumerate().any(|(at, token)| {
@@ -142,7 +168,7 @@ fn is_write(tokens: &[Token]) -> bool {
         })
     };
     match words.at(0).as_str() {
-        _ if relation_syntax::is_statement(&words) => true,
+        _ if relations::is_statement(&words) => true,
         "create" | "drop" | "cancel" | "pause" | "resume" if words.is(1, "job") => true,
         "wait" => words.is(1, "for") && words.is(2, "job"),
         "insert" | "update" | "delete" | "truncate" => true,
@@ -154,23 +180,23 @@ fn is_write(tokens: &[Token]) -> bool {
             matches!(object.as_deref(), Some("table" | "index"))
         }
         "copy" => has_outside(&|at| words.is(at, "from") && words.is(at + 1, "stdin")),
-        "select" | "with" => has_outside(&|at| match words.at(at).as_str() {
-            "into" => tokens[at - 1] != Token::Period && !words.is(at - 1, "as"),
-            "update" | "delete" => tokens[at - 1] == Token::RParen && words.is(0, "with"),
-            _ => false,
+        "select" | "with" => has_outside(&|at| {
+            let is_into = words.is(at, "into") && tokens[at - 1] != Token::Period && !words.is(at - 1, "as");
+            let follows_with = tokens[at - 1] == Token::RParen && words.is(0, "with");
+            is_into || (follows_with && (words.is(at, "update") || words.is(at, "delete")))
         }),
         _ => false,
     }
 }
 
 fn statement(mut rest: Tokens<'_>) -> Result<Write, SqlError> {
-    if let Some(statement) = relation_syntax::parse(rest)? {
-        return Ok(Write { with: String::new(), action: Action::Relations(statement) });
+    if let Some(statement) = relations::parse(rest)? {
+        return Ok(Write { with: None, action: Action::Relations(statement) });
     }
-    if let Some((control, name)) = job_syntax::control(rest)? {
-        return Ok(Write { with: String::new(), action: Action::ControlJob(control, name) });
+    if let Some((control, name)) = jobs::control(rest)? {
+        return Ok(Write { with: None, action: Action::ControlJob(control, name) });
     }
-    let Some(definition) = job_syntax::definition(&mut rest)? else { return plain_statement(rest) };
+    let Some(definition) = jobs::definition(&mut rest)? else { return plain_statement(rest) };
     let is_change = rest.peek(&["with", "insert", "update", "delete"]).is_some();
     match is_change.then(|| plain_statement(rest)).transpose()? {
         Some(Write { with, action: action @ (Action::Insert { .. } | Action::Update(..) | Action::Delete(..)) }) => {
@@ -181,9 +207,9 @@ fn statement(mut rest: Tokens<'_>) -> Result<Write, SqlError> {
 }
 
 fn plain_statement(mut rest: Tokens<'_>) -> Result<Write, SqlError> {
-    let mut with = String::new();
+    let mut with = None;
     if rest.peek(&["with"]).is_some() {
-        with = rest.until(&["insert into", "update", "delete from", "select", "merge into"]).text().to_owned();
+        with = Some(rest.until(&["insert into", "update", "delete from", "select", "merge into"]).with()?);
     }
     let mut tail = rest;
     tail.until(&["returning"]);
@@ -210,7 +236,7 @@ fn plain_statement(mut rest: Tokens<'_>) -> Result<Write, SqlError> {
     } else if rest.eat("drop table") {
         let if_exists = rest.eat("if exists");
         let tables = names(&mut rest)?;
-        let cascade = relation_syntax::cascade(&mut rest);
+        let cascade = relations::cascade(&mut rest);
         rest.end()?;
         Action::Drop { tables, if_exists, cascade }
     } else if rest.eat("drop index") {
@@ -223,8 +249,7 @@ fn plain_statement(mut rest: Tokens<'_>) -> Result<Write, SqlError> {
         let table = name(&mut rest)?;
         let columns = rest.names()?;
         rest.expect("from stdin")?;
-        let (_, options) = Copy::parse(&format!("COPY t TO STDOUT {}", rest.text()))?;
-        Action::Copy { table, columns, options }
+        Action::Copy { table, columns, options: copy::options(rest)? }
     } else if rest.eat("discard") {
         rest.advance(1);
         rest.end()?;
@@ -245,7 +270,7 @@ fn end_of_drop(mut rest: Tokens<'_>) -> Result<(), SqlError> {
 }
 
 /// Consumes a table's name.
-pub(super) fn name(rest: &mut Tokens<'_>) -> Result<Name, SqlError> {
+fn name(rest: &mut Tokens<'_>) -> Result<Name, SqlError> {
     rest.eat("only");
     let mut name = Name { qualifiers: Vec::new(), table: rest.identifier()? };
     while rest.eat_token(&Token::Period) {
@@ -296,14 +321,14 @@ fn change(mut rest: Tokens<'_>, alias: String, has_set: bool) -> Result<Change, 
                 return Err(SqlError::new(sqlstate::SYNTAX_ERROR, "number of columns does not match number of values"));
             }
             for (column, value) in columns.into_iter().zip(values) {
-                let text = value.required()?;
-                assignments.push((column, Some(text).filter(|text| !text.eq_ignore_ascii_case("default"))));
+                let is_default = value.items.len() == 1 && value.is(0, "default");
+                assignments.push((column, (!is_default).then(|| value.expr()).transpose()?));
             }
         }
     }
     let has_from = rest.eat(if has_set { "from" } else { "using" });
-    let from = has_from.then(|| rest.until(&["where"]).required()).transpose()?;
-    let filter = if rest.eat("where") { Some(rest.required()?) } else { rest.end().map(|()| None)? };
+    let from = if has_from { rest.until(&["where"]).tables()? } else { Vec::new() };
+    let filter = if rest.eat("where") { Some(Box::new(rest.expr()?)) } else { rest.end().map(|()| None)? };
     Ok(Change { alias, assignments, from, filter })
 }
 
@@ -317,7 +342,7 @@ fn insert(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
     let rows = rest.until(&["on conflict"]);
     let source = match values(rows)? {
         Some(rows) => Source::Values(rows),
-        None => Source::Query(rows.required()?),
+        None => Source::Query(rows.query()?),
     };
     if !rest.eat("on conflict") {
         return Ok(Action::Insert { table, columns, source, conflict: None });
@@ -332,7 +357,7 @@ fn insert(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
             return Err(syntax_error("ON CONFLICT DO UPDATE requires a list of columns or a constraint name"));
         }
         let update = change(rest, alias, true)?;
-        if update.from.is_some() {
+        if !update.from.is_empty() {
             return Err(syntax_error("ON CONFLICT DO UPDATE cannot have a FROM clause"));
         }
         conflict.update = Some(update);
@@ -367,38 +392,53 @@ impl Cell {
             ([_], Some("default")) => Self::Default,
             ([_], Some("null")) => Self::Null,
             ([_], Some(word)) => Self::Bool(word == "true"),
-            ([(Token::Number(digits, false), _)], _) => Self::Number(digits.clone()),
-            ([(Token::Minus, _), (Token::Number(digits, false), _)], _) => Self::Number(format!("-{digits}")),
-            ([(Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text), _)], _) => Self::Text(text.clone()),
-            ([(Token::Placeholder(name), _)], _) if name.starts_with('$') => Self::Parameter(name.clone()),
-            _ => Self::Expression(cell.required()?),
+            ([Token::Number(digits, false)], _) => Self::Number(digits.clone()),
+            ([Token::Minus, Token::Number(digits, false)], _) => Self::Number(format!("-{digits}")),
+            ([Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text)], _) => Self::Text(text.clone()),
+            ([Token::Placeholder(name)], _) if name.starts_with('$') => Self::Parameter(name.clone()),
+            _ => Self::Expression(Box::new(cell.expr()?)),
         })
     }
 
-    /// Parses a column's default. A column without one defaults to null.
-    pub(super) fn of_default(default: Option<&str>) -> Result<Self, SqlError> {
-        let Some(source) = default else { return Ok(Self::Null) };
-        Self::of(Tokens { source, items: &tokens::tokenize(source)? })
+    /// Loads a column's default. A column without one defaults to null.
+    pub(crate) fn of_default(default: Option<&str>) -> Result<Self, SqlError> {
+        default.map_or(Ok(Self::Null), |text| Self::of(tokens::Source::new(text)?.tokens()))
+    }
+
+    /// Returns the cell as an expression, in which `DEFAULT` is null.
+    pub(crate) fn to_expr(&self) -> Expr {
+        let number = |digits: &str| Expr::value(Value::Number(digits.to_owned(), false));
+        match self {
+            Self::Default | Self::Null => trees::null(),
+            Self::Bool(value) => Expr::value(Value::Boolean(*value)),
+            Self::Number(text) => match text.strip_prefix('-') {
+                Some(digits) => Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(number(digits)) },
+                None => number(text),
+            },
+            Self::Text(text) => trees::text(text),
+            Self::Parameter(name) => Expr::value(Value::Placeholder(name.clone())),
+            Self::Expression(expr) => expr.as_ref().clone(),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statement::split;
+    use crate::parse::expression;
 
     fn parsed(sql: &str) -> Option<Result<Write, SqlError>> {
-        Write::parse(&split(sql).unwrap()[0])
+        parse(tokens::Source::new(sql).unwrap().tokens())
     }
 
     #[test]
-    fn clauses_keep_their_text() {
+    fn clauses_end_at_keywords_outside_their_expressions() {
         let sql =
             "UPDATE t x SET a = b IS DISTINCT FROM 'é''', (c, d) = (f(1, 2), DEFAULT) FROM u WHERE (x.k = 1) -- c";
         let Action::Update(_, change) = parsed(sql).unwrap().unwrap().action else { panic!("an update") };
-        let values: Vec<_> = change.assignments.iter().map(|(_, value)| value.as_deref()).collect();
-        assert_eq!(values, [Some("b IS DISTINCT FROM 'é'''"), Some("f(1, 2)"), None]);
-        assert_eq!((change.from.as_deref(), change.filter.as_deref()), (Some("u"), Some("(x.k = 1)")));
+        let values: Vec<_> = change.assignments.into_iter().map(|(_, value)| value).collect();
+        assert_eq!(values, [Some("b IS DISTINCT FROM 'é'''"), Some("f(1, 2)"), None].map(|text| text.map(expression)));
+        assert_eq!((change.from[0].to_string(), change.filter), ("u".to_owned(), Some(expression("(x.k = 1)").into())));
     }
 
     #[test]
@@ -411,6 +451,9 @@ mod tests {
             ("insert into t values (1) returning *", "0A000"),
             ("delete from t where a) or (b", "42601"),
             ("delete from t where", "42601"),
+            ("delete from t using u order by 1", "42601"),
+            ("delete from t using u union select 1", "42601"),
+            ("update t set a = 1 where b limit 1", "42601"),
             ("delete from t x y", "42601"),
             ("create job j as select 1", "42601"),
             ("create job j as create job k as delete from players where true", "42601"),

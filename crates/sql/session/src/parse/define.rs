@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use datafusion::sql::sqlparser::tokenizer::Token;
-use galoo_query::{Ddl, entity_kinds, metrics, rollup};
+use galoo_query::{Ddl, entity_kinds, limits, metrics, rollup};
 
-use super::{Keywords, Kind, RawStatement, unsupported};
+use super::{Kind, Tokens, unsupported};
 use crate::{SqlError, backend::define_error};
 
 /// Maximum number of words before the body of a statement that its audit entry records.
 const HEADER_WORDS_MAX: usize = 16;
 
 /// A statement that defines or drops an object.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Define {
     pub(crate) ddl: Ddl,
     /// The first keyword, in lower case.
@@ -22,16 +22,16 @@ pub struct Define {
 }
 
 /// Parses a statement that begins with `CREATE`, `ALTER` or `DROP` and is of no other [`Kind`].
-pub(super) fn parse(piece: &RawStatement) -> Result<Kind, SqlError> {
-    let words = Keywords(&piece.tokens);
-    let Some(ddl) = Ddl::parse(&piece.text).map_err(define_error)? else {
+pub(super) fn parse(words: Tokens<'_>) -> Result<Kind, SqlError> {
+    let mut parser = limits::parser_of(words.located().collect(), words.text().len())?;
+    let Some(ddl) = Ddl::read(&mut parser).map_err(define_error)? else {
         return Err(unsupported(&format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase()));
     };
     let is_in_header = |(at, token): &(usize, &Token)| {
         matches!(token, Token::Word(_) | Token::Comma | Token::Period)
             && !["as", "with", "add", "set", "reset"].contains(&&*words.at(*at))
     };
-    let header = piece.tokens.iter().enumerate().take(HEADER_WORDS_MAX).take_while(is_in_header);
+    let header = words.items.iter().enumerate().take(HEADER_WORDS_MAX).take_while(is_in_header);
     let header: Vec<String> = header.map(|(_, token)| token.to_string()).collect();
     Ok(Kind::Define(Arc::new(Define { ddl, verb: words.at(0), header: header.join(" ") })))
 }
@@ -65,7 +65,7 @@ impl Define {
 
 #[cfg(test)]
 mod tests {
-    use crate::statement::{Kind, classify, single};
+    use crate::parse::{Kind, statement};
 
     #[test]
     fn an_audit_entry_has_the_name_of_a_definition_but_not_its_query() {
@@ -75,7 +75,7 @@ mod tests {
             ("DROP GAME METRICS", "drop_game_metrics", "DROP GAME METRICS"),
             ("CREATE ENTITY KIND Guilds PREFIX 'g:'", "declare_entity_kind", "guilds"),
         ] {
-            let Kind::Define(define) = classify(&single(sql).unwrap()) else { panic!("{sql}") };
+            let Kind::Define(define) = statement(sql).unwrap().kind else { panic!("{sql}") };
             assert_eq!(define.audit(), (action.to_owned(), detail.to_owned()));
         }
     }

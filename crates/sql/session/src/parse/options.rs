@@ -8,11 +8,12 @@ use datafusion::{
 use galoo_pgtypes::sqlstate;
 use galoo_proto::duration;
 
-use crate::{SqlError, statement::syntax_error, write::tokens::Tokens};
+use super::{Tokens, syntax_error};
+use crate::SqlError;
 
 /// Consumes a string constant if one comes next.
-pub(crate) fn string(rest: &mut Tokens<'_>) -> Option<String> {
-    let text = match &rest.items.first()?.0 {
+pub(super) fn string(rest: &mut Tokens<'_>) -> Option<String> {
+    let text = match rest.items.first()? {
         Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => text.clone(),
         Token::DollarQuotedString(text) => text.value.clone(),
         _ => return None,
@@ -49,7 +50,7 @@ pub(crate) struct Options {
 
 impl Options {
     /// Consumes `KEYWORD (name = value, ...)` if it comes next.
-    pub(crate) fn parse(rest: &mut Tokens<'_>, keyword: &str) -> Result<Self, SqlError> {
+    pub(super) fn parse(rest: &mut Tokens<'_>, keyword: &str) -> Result<Self, SqlError> {
         let mut options = Self::default();
         if !rest.eat(keyword) {
             return Ok(options);
@@ -58,10 +59,8 @@ impl Options {
         for mut item in rest.group().ok_or_else(malformed)?.list() {
             let name = item.identifier().ok().filter(|_| item.eat_token(&Token::Eq)).ok_or_else(malformed)?;
             let value = match item.items {
-                [(Token::Word(word), _)] if name != "secret" => word.value.clone(),
-                [(Token::Number(..), _)] | [(Token::Minus, _), (Token::Number(..), _)] if name != "secret" => {
-                    item.text().to_owned()
-                }
+                [Token::Word(word)] if name != "secret" => word.value.clone(),
+                [Token::Number(..)] | [Token::Minus, Token::Number(..)] if name != "secret" => item.text().to_owned(),
                 _ => string(&mut item).filter(|_| item.is_empty()).ok_or_else(|| {
                     syntax_error(&format!("the value of option {name:?} must be one string in single quotes"))
                 })?,

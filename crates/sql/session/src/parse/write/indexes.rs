@@ -7,46 +7,42 @@
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 
+use super::{Name, name};
 use crate::{
     SqlError,
-    pipes::options::string,
-    write::{
-        syntax::{Name, name},
-        tokens::Tokens,
-        unsupported,
-    },
+    parse::{Tokens, options::string, unsupported},
 };
 
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::write) struct CreateIndex {
-    pub(in crate::write) name: Option<String>,
-    pub(in crate::write) table: Name,
-    pub(in crate::write) is_unique: bool,
-    pub(super) if_not_exists: bool,
+pub(crate) struct CreateIndex {
+    pub(crate) name: Option<String>,
+    pub(crate) table: Name,
+    pub(crate) is_unique: bool,
+    pub(crate) if_not_exists: bool,
     /// At least one.
-    pub(super) keys: Vec<IndexKey>,
+    pub(crate) keys: Vec<IndexKey>,
     /// The family in the `WHERE` clause.
-    pub(super) family: Option<String>,
+    pub(crate) family: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct IndexKey {
-    pub(super) column: String,
+pub(crate) struct IndexKey {
+    pub(crate) column: String,
     /// The names of the JSON members that lead from the column to the value.
-    pub(super) path: Vec<String>,
-    pub(super) is_lower: bool,
+    pub(crate) path: Vec<String>,
+    pub(crate) is_lower: bool,
 }
 
 impl CreateIndex {
     /// Returns the indexed columns, unless the statement has an expression or a `WHERE` clause.
-    pub(in crate::write) fn plain_columns(&self) -> Option<Vec<String>> {
+    pub(crate) fn plain_columns(&self) -> Option<Vec<String>> {
         let is_plain = self.family.is_none() && self.keys.iter().all(|key| key.path.is_empty() && !key.is_lower);
         is_plain.then(|| self.keys.iter().map(|key| key.column.clone()).collect())
     }
 }
 
 /// Parses the tokens from `INDEX` on.
-pub(in crate::write) fn parse(mut rest: Tokens<'_>, is_unique: bool) -> Result<CreateIndex, SqlError> {
+pub(super) fn parse(mut rest: Tokens<'_>, is_unique: bool) -> Result<CreateIndex, SqlError> {
     rest.expect("index")?;
     rest.eat("concurrently");
     let if_not_exists = rest.eat("if not exists");
@@ -99,11 +95,11 @@ fn key(mut rest: Tokens<'_>) -> Option<IndexKey> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::write::tokens::tokenize;
+    use crate::parse::Source;
 
     fn parsed(rest: &str) -> Result<CreateIndex, SqlError> {
         let source = format!("INDEX i ON t {rest}");
-        parse(Tokens { source: &source, items: &tokenize(&source)? }, false)
+        parse(Source::new(&source)?.tokens(), false)
     }
 
     #[test]

@@ -2,19 +2,15 @@
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 
+use super::{Name, name};
 use crate::{
     SqlError,
-    statement::Keywords,
-    write::{
-        syntax::{Name, name},
-        tokens::Tokens,
-        unsupported,
-    },
+    parse::{Tokens, unsupported},
 };
 
 /// A statement about schemas, names or comments.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::write) enum Statement {
+pub(crate) enum Statement {
     CreateSchema {
         name: String,
         if_not_exists: bool,
@@ -41,15 +37,15 @@ pub(in crate::write) enum Statement {
 
 /// The object of `COMMENT ON`.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::write) enum Target {
+pub(crate) enum Target {
     Table,
     View,
     Column(String),
 }
 
 /// Returns whether a statement is one of [`Statement`]. Other forms of `ALTER TABLE` and `COMMENT` are not.
-pub(in crate::write) fn is_statement(words: &Keywords<'_>) -> bool {
-    let count = words.0.len();
+pub(super) fn is_statement(words: &Tokens<'_>) -> bool {
+    let count = words.items.len();
     match (words.at(0).as_str(), words.at(1).as_str()) {
         ("create" | "drop", "schema") => true,
         ("alter", "table" | "view") => count > 5 && words.is(count - 3, "rename") && words.is(count - 2, "to"),
@@ -59,7 +55,7 @@ pub(in crate::write) fn is_statement(words: &Keywords<'_>) -> bool {
 }
 
 /// Parses a statement. Returns `None` if it is another kind of write.
-pub(in crate::write) fn parse(mut rest: Tokens<'_>) -> Result<Option<Statement>, SqlError> {
+pub(super) fn parse(mut rest: Tokens<'_>) -> Result<Option<Statement>, SqlError> {
     let statement = if rest.eat("create schema") {
         let if_not_exists = rest.eat("if not exists");
         let mut tail = rest;
@@ -93,7 +89,7 @@ pub(in crate::write) fn parse(mut rest: Tokens<'_>) -> Result<Option<Statement>,
 }
 
 /// Consumes `CASCADE` or `RESTRICT` if one comes next, and returns whether it was `CASCADE`.
-pub(in crate::write) fn cascade(rest: &mut Tokens<'_>) -> bool {
+pub(super) fn cascade(rest: &mut Tokens<'_>) -> bool {
     !rest.eat("restrict") && rest.eat("cascade")
 }
 
@@ -117,8 +113,8 @@ fn comment(rest: &mut Tokens<'_>) -> Result<Statement, SqlError> {
     };
     rest.expect("is")?;
     let text = match rest.items.first() {
-        Some((Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text), _)) => text.clone(),
-        Some((Token::DollarQuotedString(quoted), _)) => quoted.value.clone(),
+        Some(Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text)) => text.clone(),
+        Some(Token::DollarQuotedString(quoted)) => quoted.value.clone(),
         _ if rest.peek(&["null"]).is_some() => String::new(),
         _ => return Err(rest.unexpected()),
     };

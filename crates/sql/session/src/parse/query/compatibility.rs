@@ -17,47 +17,42 @@ use datafusion_pg_catalog::sql::{
 };
 use galoo_query::limits;
 
-use super::{rewrite, statements_in};
-use crate::SqlError;
+use super::rewrite;
+use crate::{SqlError, parse::Tokens};
 
-/// Parses SQL with the rewrites of `datafusion-pg-catalog`.
-///
-/// That crate's parser recognizes some complete queries of tools such as psql and substitutes its own, which are used
-/// unchanged. For all other queries its rules are applied here, so that one of them can be left out.
-pub(super) fn parse(sql: &str) -> Result<Vec<Statement>, SqlError> {
+/// Returns the query that `datafusion-pg-catalog` substitutes for a complete query of a tool such as psql, if it has one.
+/// `written` is the statement as Galoo's parser reads it. Without it, this returns the crate's reading of the tokens.
+pub(super) fn substitute(tokens: Tokens<'_>, written: Option<&Statement>) -> Result<Option<Statement>, SqlError> {
     static PARSER: OnceLock<PostgresCompatibilityParser> = OnceLock::new();
-    static RULES: OnceLock<Vec<Box<dyn SqlStatementRewriteRule>>> = OnceLock::new();
 
+    // The crate takes only text.
     let parser = PARSER.get_or_init(PostgresCompatibilityParser::new);
-    limits::check_parse_time(sql)?;
-    let substituted = parser.parse(sql)?;
-    let Ok(mut written) = statements_in(sql) else { return Ok(substituted) };
+    limits::check_parse_time(tokens.located().collect(), tokens.text().len())?;
+    let parsed = parser.parse(tokens.text()).ok().and_then(|mut statements| statements.pop());
+    let Some(mut written) = written.cloned() else { return Ok(parsed) };
 
     // The crate substitutes an empty string for Grafana's subquery on the search path, which then matches no schema.
-    let mut reads_search_path = false;
-    for statement in &mut written {
-        reads_search_path |= rewrite::resolve_search_path(statement);
+    if rewrite::resolve_search_path(&mut written) {
+        return Ok(None);
     }
-
     // A result that the rules alone do not produce is a substituted query.
-    let texts = |statements: &[Statement]| statements.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let by_rules: Vec<Statement> = written.iter().cloned().map(|statement| parser.rewrite(statement)).collect();
-    if !reads_search_path && texts(&by_rules) != texts(&substituted) {
-        return Ok(substituted);
-    }
+    let by_rules = parser.rewrite(written).to_string();
+    Ok(parsed.filter(|parsed| parsed.to_string() != by_rules))
+}
 
-    let rules = RULES.get_or_init(rules);
-    let apply = |mut statement: Statement| {
-        rewrite::apply_to_catalog_types(&mut statement);
-        // This rule turns `ANY` into a function call, from which a parameter cannot infer that it is an array.
-        if !rewrite::has_array_parameter(&statement) {
-            statement = RewriteArrayAnyAllOperation.rewrite(statement);
-        }
-        rewrite::name_functions(&mut statement);
-        rewrite::qualify_catalog_tables(&mut statement);
-        rules.iter().fold(statement, |statement, rule| rule.rewrite(statement))
-    };
-    Ok(written.into_iter().map(apply).collect())
+/// Applies the rules of `datafusion-pg-catalog`.
+pub(super) fn rewrite(mut statement: Statement) -> Statement {
+    static RULES: OnceLock<Vec<Box<dyn SqlStatementRewriteRule>>> = OnceLock::new();
+
+    rewrite::resolve_search_path(&mut statement);
+    rewrite::apply_to_catalog_types(&mut statement);
+    // This rule turns `ANY` into a function call, from which a parameter cannot infer that it is an array.
+    if !rewrite::has_array_parameter(&statement) {
+        statement = RewriteArrayAnyAllOperation.rewrite(statement);
+    }
+    rewrite::name_functions(&mut statement);
+    rewrite::qualify_catalog_tables(&mut statement);
+    RULES.get_or_init(rules).iter().fold(statement, |statement, rule| rule.rewrite(statement))
 }
 
 /// Returns the rules of `datafusion-pg-catalog` that apply to every query, in their original order. They lack

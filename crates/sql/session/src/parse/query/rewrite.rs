@@ -11,13 +11,9 @@ mod catalog_types;
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::{
-    ast::{
-        AccessExpr, ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArguments, Query,
-        Select, SelectItem, SetExpr, Statement, Value, ValueWithSpan, VisitorMut,
-    },
-    dialect::PostgreSqlDialect,
-    parser::Parser,
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArguments, Query, Select,
+    SelectItem, SetExpr, Statement, Value, ValueWithSpan, VisitorMut,
 };
 use galoo_query::visit::{SyntaxNode, visit_expressions, visit_expressions_mut, visit_tree_mut};
 
@@ -79,7 +75,7 @@ pub(crate) fn has_array_parameter(statement: &Statement) -> bool {
 }
 
 /// Replaces `IN (subquery)` if the subquery splits the setting `search_path`, as Grafana's does, and returns whether
-/// there was one. The setting does not affect name resolution, so the schemas that it lists would mislead the tool.
+/// there was one. DataFusion cannot plan that subquery.
 pub(crate) fn resolve_search_path(statement: &mut Statement) -> bool {
     let mut is_found = false;
     let _ = visit_expressions_mut(statement, |expr| {
@@ -384,7 +380,7 @@ fn is_one_of(function: &Function, names: &[&str]) -> bool {
 }
 
 fn parse(expr: &str) -> Option<Expr> {
-    Parser::new(&PostgreSqlDialect {}).try_with_sql(expr).ok()?.parse_expr().ok()
+    galoo_query::semantics::build::template_parser(expr).ok()?.parse_expr().ok()
 }
 
 #[cfg(test)]
@@ -412,7 +408,7 @@ mod tests {
             ("select a like $1 escape '/'", r"SELECT a LIKE replace(replace($1, '\', '\\'), '/', '\')"),
             ("select (select b from c limit 1)", "SELECT (SELECT b FROM c LIMIT 1)"),
         ] {
-            let mut statement = Parser::parse_sql(&PostgreSqlDialect {}, sql).unwrap().remove(0);
+            let mut statement = Statement::Query(crate::parse::stored_query(sql).unwrap());
             apply(&mut statement);
             assert_eq!(statement.to_string(), rewritten);
         }

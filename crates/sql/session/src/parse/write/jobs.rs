@@ -5,37 +5,43 @@
 //! WAIT FOR JOB name | PAUSE JOB name | RESUME JOB name | CANCEL JOB name | DROP JOB [IF EXISTS] name
 //! ```
 
+use datafusion::sql::sqlparser::tokenizer::Token;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::job::{Program, ROWS_PER_SECOND_DEFAULT, check_name};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     SqlError,
-    pipes::options::{Options, string},
-    write::tokens::Tokens,
+    parse::{
+        Tokens,
+        options::{Options, string},
+    },
 };
 
 /// The name and the options of a job.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::write) struct JobDefinition {
+pub(crate) struct JobDefinition {
     /// `None` for a plain statement.
-    pub(super) name: Option<String>,
-    pub(super) if_not_exists: bool,
-    pub(super) is_dry_run: bool,
+    pub(crate) name: Option<String>,
+    pub(crate) if_not_exists: bool,
+    pub(crate) is_dry_run: bool,
     /// A program that has only the job's options.
-    pub(super) options: Box<Program>,
+    pub(crate) options: Box<Program>,
+    /// A hash of the statement after `AS`. Whitespace, comments and the case of unquoted words do not count.
+    pub(crate) statement_hash: u64,
 }
 
 impl Default for JobDefinition {
     fn default() -> Self {
         let options =
             Box::new(Program { rows_per_second: ROWS_PER_SECOND_DEFAULT, is_maintenance: true, ..Program::default() });
-        Self { name: None, if_not_exists: false, is_dry_run: false, options }
+        Self { name: None, if_not_exists: false, is_dry_run: false, options, statement_hash: 0 }
     }
 }
 
 /// A statement about an existing job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::write) enum Control {
+pub(crate) enum Control {
     Wait,
     Pause,
     Resume,
@@ -45,7 +51,7 @@ pub(in crate::write) enum Control {
 
 impl Control {
     /// Returns the command tag.
-    pub(super) fn tag(self) -> &'static str {
+    pub(crate) fn tag(self) -> &'static str {
         match self {
             Self::Wait => "WAIT FOR JOB",
             Self::Pause => "PAUSE JOB",
@@ -67,7 +73,7 @@ fn name(rest: &mut Tokens<'_>) -> Result<String, SqlError> {
 }
 
 /// Parses a statement about an existing job. Returns `None` for any other statement.
-pub(in crate::write) fn control(mut rest: Tokens<'_>) -> Result<Option<(Control, String)>, SqlError> {
+pub(super) fn control(mut rest: Tokens<'_>) -> Result<Option<(Control, String)>, SqlError> {
     let phrases = [
         ("wait for job", Control::Wait),
         ("pause job", Control::Pause),
@@ -92,7 +98,7 @@ fn invariants(options: &mut Options, name: &'static str) -> Vec<String> {
 }
 
 /// Consumes `CREATE JOB ... AS` if it comes next.
-pub(in crate::write) fn definition(rest: &mut Tokens<'_>) -> Result<Option<JobDefinition>, SqlError> {
+pub(super) fn definition(rest: &mut Tokens<'_>) -> Result<Option<JobDefinition>, SqlError> {
     if !rest.eat("create job") {
         return Ok(None);
     }
@@ -118,5 +124,10 @@ pub(in crate::write) fn definition(rest: &mut Tokens<'_>) -> Result<Option<JobDe
     }
 
     rest.expect("as")?;
-    Ok(Some(JobDefinition { name, if_not_exists, is_dry_run, options }))
+    let text = |token: &Token| match token {
+        Token::Word(word) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
+        other => other.to_string(),
+    };
+    let statement_hash = xxh3_64(Vec::from_iter(rest.items.iter().map(text)).join("\0").as_bytes());
+    Ok(Some(JobDefinition { name, if_not_exists, is_dry_run, options, statement_hash }))
 }
