@@ -180,12 +180,7 @@ impl Iceberg {
     }
 }
 
-fn queries(
-    file: &QueryFile,
-    data_dir: &Path,
-    memory_bytes: usize,
-    open_to_others: bool,
-) -> Result<QueryConfig, ConfigError> {
+fn queries(file: &QueryFile, memory_bytes: usize, open_to_others: bool) -> Result<QueryConfig, ConfigError> {
     let rows_max = within("query.rows_max", file.rows_max, u64::MAX, 1, u64::MAX)?;
     let timeout_ms = within("query.timeout_ms", file.timeout_ms, 0, 0, (1 << 31) - 1)?;
     let memory_max = memory_bytes as u64;
@@ -197,7 +192,6 @@ fn queries(
         spill_bytes_max: within("query.spill_bytes", file.spill_bytes, 16 * GIB, 0, 1 << 50)?,
         running_max: usize::try_from(running_max).unwrap_or(usize::MAX),
         memory_bytes_each: usize::try_from(memory_bytes_each).unwrap_or(usize::MAX),
-        copies: file.copy_dir.clone().unwrap_or_else(|| data_dir.join("copies")),
         limits: PgLimits {
             rows_max: usize::try_from(rows_max).unwrap_or(usize::MAX),
             statement_timeout: Duration::from_millis(timeout_ms),
@@ -462,7 +456,7 @@ impl Config {
                 VALUE_MAX,
             )?),
             http_allow_origin: file.http_allow_origin.as_deref().map(origin).transpose()?,
-            queries: queries(&file.query, &node.data_dir, node.memory.queries, given.insecure)?,
+            queries: queries(&file.query, node.memory.queries, given.insecure)?,
             iceberg: Iceberg::new(&file.iceberg)?,
             tls: file.tls.map(|tls| Tls::open(tls.certificate, tls.key)).transpose()?.map(Arc::new),
             kafka,
@@ -512,6 +506,7 @@ fn node(file: &File, given: &Overrides, default: galoo_node::Config) -> Result<g
     let cpu_percent = within("query.cpu_percent", query.cpu_percent, default.query_cpu_percent_min.into(), 1, 100)?;
     Ok(galoo_node::Config {
         data_dir: default.data_dir,
+        export_dir: file.query.copy_dir.clone().unwrap_or(default.export_dir),
         security: security(file, given)?,
         grpc: given.grpc.or(file.grpc).unwrap_or(default.grpc),
         grpc_advertised: given.grpc_advertise.clone().or(file.grpc_advertise.clone()).map(advertised).transpose()?,

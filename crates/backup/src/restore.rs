@@ -33,7 +33,7 @@ use std::{
 };
 
 use galoo_node::{
-    Node, NodeError, NodeHandle,
+    Node, NodeError, NodeHandle, ObjectKind,
     access::{AuditEntry, Client},
 };
 use galoo_proto::{
@@ -271,7 +271,7 @@ impl Restore for RestoreService {
 async fn resume_retention(node: &Arc<Node>, name: &str) -> Result<Vec<String>, NodeError> {
     node.catalog().refresh_meta().await?;
     if !name.is_empty() && node.meta().game(name).is_none() {
-        return Err(NodeError::UnknownGame(name.to_owned()));
+        return Err(NodeError::NotFound(ObjectKind::Game, name.to_owned()));
     }
     let mut resumed = Vec::new();
     for game in

@@ -14,10 +14,8 @@
 //! A game client has a [player token](player_tokens) instead of a role.
 
 pub(crate) mod audit;
-mod edits;
 pub(crate) mod freshness;
 mod grants;
-mod leaderboards;
 mod login;
 mod player_limit;
 mod player_tokens;

@@ -17,6 +17,8 @@ const MIB: usize = 1 << 20;
 pub struct Config {
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The local directory below which `COPY` and sinks may write files.
+    pub export_dir: PathBuf,
     /// The gRPC listen address.
     pub grpc: SocketAddr,
     /// The address at which other nodes and clients reach the gRPC port, if it is not derived from the listen address.
@@ -108,6 +110,7 @@ impl Config {
         // This takes a container's CPU quota into account.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
+            export_dir: data_dir.join("copies"),
             data_dir,
             grpc: loopback(7400),
             grpc_advertised: None,

@@ -22,7 +22,7 @@ use galoo_proto::{NodeId, ShardId};
 
 use self::{admission::Admission, outages::Outages, write_pause::Pauses};
 use crate::{
-    Clock, LocalNode, NodeError,
+    Clock, LocalNode, NodeError, ObjectKind,
     node::{DEADLINE, WAITING_BYTES_MAX},
 };
 
@@ -63,7 +63,7 @@ impl Dispatcher {
 
     /// Catches up with the meta group, then waits until the router has the game.
     async fn unknown_game(&self, name: &str) -> Result<Arc<Game>, NodeError> {
-        let unknown = || NodeError::UnknownGame(name.to_owned());
+        let unknown = || NodeError::NotFound(ObjectKind::Game, name.to_owned());
         self.wait_for_barrier(ShardId(META_GROUP)).await?;
         if self.local.meta_watch().borrow().game(name).is_none() {
             return Err(unknown());

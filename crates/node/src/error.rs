@@ -5,9 +5,10 @@ use std::time::Duration;
 use galoo_proto::{
     NodeId, ShardId,
     command::{Outcome, outcome},
+    pipes::PipeKind,
     validate::Invalid,
 };
-use tonic::{Status, metadata::MetadataValue};
+use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{cluster::replication::DriverError, node::WAITING_BYTES_MAX, runtime::resources::capacity::CapacityError};
 
@@ -38,16 +39,19 @@ pub enum NodeError {
         /// The delay before the next attempt.
         retry_after: Duration,
     },
-    /// The game does not exist.
-    #[error("game {0:?} does not exist")]
-    UnknownGame(String),
+    /// No object of this kind has the name. Create it, or name another one.
+    #[error("{}", .0.missing(.1))]
+    NotFound(ObjectKind, String),
+    /// An object of this kind has the name already. Drop it, or use another name.
+    #[error("{}", .0.existing(.1))]
+    Exists(ObjectKind, String),
     /// The request cannot succeed as it is. Fix the request.
     #[error("{0}")]
     InvalidRequest(String),
-    /// An object without a variant of its own does not exist. Create it, or name another one.
+    /// An object without an [`ObjectKind`] does not exist. Create it, or name another one.
     #[error("{0}")]
     ObjectMissing(String),
-    /// An object without a variant of its own already exists. Drop it, or use another name.
+    /// An object without an [`ObjectKind`] already exists. Drop it, or use another name.
     #[error("{0}")]
     ObjectExists(String),
     /// The cluster's state does not allow the request. Change that state first, as the message describes.
@@ -62,20 +66,6 @@ pub enum NodeError {
     /// A task panicked. Its message is left out, because it may quote user data.
     #[error("a task failed internally; the node's log has the cause")]
     Panicked,
-    /// The game already exists.
-    #[error("game {0:?} already exists")]
-    GameExists(String),
-    /// The rollup already exists.
-    #[error("rollup {0:?} already exists")]
-    RollupExists(String),
-    /// The name of a new view or rollup, or of one of the rollup's tier tables, is already in use.
-    #[error(
-        "{0:?} conflicts with the name of another view or rollup (each rollup tier is a table named after its bucket width)"
-    )]
-    TableExists(String),
-    /// The view does not exist.
-    #[error("view {0:?} does not exist")]
-    UnknownView(String),
     /// The object cannot be dropped because a view depends on it.
     #[error("view {by:?} depends on {name:?}; drop that view first")]
     HasDependents {
@@ -84,21 +74,6 @@ pub enum NodeError {
         /// The dependent view.
         by: String,
     },
-    /// The rollup does not exist.
-    #[error("rollup {0:?} does not exist")]
-    UnknownRollup(String),
-    /// The game has no index with this name.
-    #[error("index {0:?} does not exist")]
-    UnknownIndex(String),
-    /// The game has another index with this name.
-    #[error("index {0:?} already exists with a different definition")]
-    IndexExists(String),
-    /// The leaderboard does not exist.
-    #[error("leaderboard {0:?} does not exist")]
-    UnknownLeaderboard(String),
-    /// The leaderboard already exists.
-    #[error("leaderboard {0:?} already exists")]
-    LeaderboardExists(String),
     /// The leaderboard exists with another definition than the declared one.
     #[error("leaderboard {name:?} already exists, and {difference}; drop it or declare another name")]
     LeaderboardDiffers {
@@ -107,38 +82,6 @@ pub enum NodeError {
         /// A field that differs, with both values.
         difference: String,
     },
-    /// The topic does not exist.
-    #[error("topic {0:?} does not exist")]
-    UnknownTopic(String),
-    /// The topic already exists.
-    #[error("topic {0:?} already exists")]
-    TopicExists(String),
-    /// The game has no such pipe.
-    #[error("{kind} {name:?} does not exist")]
-    UnknownPipe {
-        /// The kind of pipe that was requested.
-        kind: &'static str,
-        /// The pipe's name.
-        name: String,
-    },
-    /// The game already has a pipe with this name.
-    #[error("a source, sink or alert named {0:?} already exists")]
-    PipeExists(String),
-    /// The family is not declared.
-    #[error("family {0:?} is not declared")]
-    UnknownFamily(String),
-    /// The user does not exist.
-    #[error("user {0:?} does not exist")]
-    UnknownUser(String),
-    /// The user already exists.
-    #[error("user {0:?} already exists")]
-    UserExists(String),
-    /// The game has no API key with this id.
-    #[error("the game has no API key {0:?}")]
-    UnknownApiKey(String),
-    /// The property is not declared.
-    #[error("property {0:?} is not declared")]
-    UnknownProperty(String),
     /// The node is already running a full scan for another request. Retry after the delay.
     #[error("another full scan is in progress and a node runs one at a time; retry in {} ms", .retry_after.as_millis())]
     FullScanInProgress {
@@ -182,6 +125,64 @@ pub enum NodeError {
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
+}
+
+/// The kind of object that [`NodeError::NotFound`] and [`NodeError::Exists`] name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the names are the documentation")]
+pub enum ObjectKind {
+    ApiKey,
+    Family,
+    Game,
+    Index,
+    Leaderboard,
+    Pipe(PipeKind),
+    Property,
+    Rollup,
+    /// A view, a rollup or one of its tiers, which share their names.
+    Table,
+    Topic,
+    User,
+    View,
+}
+
+impl ObjectKind {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::ApiKey => "API key",
+            Self::Family => "family",
+            Self::Game => "game",
+            Self::Index => "index",
+            Self::Leaderboard => "leaderboard",
+            Self::Pipe(kind) => kind.noun(),
+            Self::Property => "property",
+            Self::Rollup => "rollup",
+            Self::Table => "table",
+            Self::Topic => "topic",
+            Self::User => "user",
+            Self::View => "view",
+        }
+    }
+
+    fn missing(self, name: &str) -> String {
+        match self {
+            Self::ApiKey => format!("the game has no API key {name:?}"),
+            Self::Family | Self::Property => format!("{} {name:?} is not declared", self.noun()),
+            _ => format!("{} {name:?} does not exist", self.noun()),
+        }
+    }
+
+    fn existing(self, name: &str) -> String {
+        match self {
+            Self::Index => format!("index {name:?} already exists with a different definition"),
+            Self::Pipe(kind) => format!("a {} named {name:?} already exists", kind.noun()),
+            Self::Table => format!(
+                "{name:?} conflicts with the name of another view or rollup (each rollup tier is a table named after its \
+                 bucket width)"
+            ),
+            _ => format!("{} {name:?} already exists", self.noun()),
+        }
+    }
 }
 
 /// The class of a [`NodeError`]: what the caller does next. Each protocol maps it to its own error codes.
@@ -228,16 +229,8 @@ impl NodeError {
             Self::Unauthenticated(_) => ErrorKind::Unauthenticated,
             Self::PermissionDenied(_) => ErrorKind::PermissionDenied,
             Self::RateLimited { retry_after, .. } => exhausted(*retry_after),
-            Self::UnknownGame(_)
-            | Self::UnknownRollup(_)
-            | Self::UnknownFamily(_)
-            | Self::UnknownProperty(_)
-            | Self::UnknownView(_)
-            | Self::UnknownApiKey(_)
-            | Self::UnknownUser(_) => ErrorKind::NotFound,
-            Self::GameExists(_) | Self::RollupExists(_) | Self::TableExists(_) | Self::UserExists(_) => {
-                ErrorKind::AlreadyExists
-            }
+            Self::NotFound(..) => ErrorKind::NotFound,
+            Self::Exists(..) | Self::LeaderboardDiffers { .. } => ErrorKind::AlreadyExists,
             // Released clients expect `FAILED_PRECONDITION` for all four, although more specific codes exist.
             Self::InvalidRequest(_) | Self::ObjectMissing(_) | Self::ObjectExists(_) | Self::InvalidState(_) => {
                 ErrorKind::FailedPrecondition
@@ -252,13 +245,8 @@ impl NodeError {
             Self::OutcomeUnknown { .. } => ErrorKind::OutcomeUnknown,
             Self::Storage(Storage::HistoryExpired { .. } | Storage::TooManyCells { .. }) => ErrorKind::OutOfRange,
             Self::Storage(Storage::PropertyType(_) | Storage::Expression { .. }) => ErrorKind::FailedPrecondition,
-            Self::UnknownLeaderboard(_) | Self::UnknownTopic(_) | Self::UnknownPipe { .. } => ErrorKind::NotFound,
-            Self::LeaderboardExists(_) | Self::TopicExists(_) | Self::PipeExists(_) => ErrorKind::AlreadyExists,
-            Self::LeaderboardDiffers { .. } => ErrorKind::AlreadyExists,
             Self::Storage(Storage::LeaderboardNotReady(_)) => ErrorKind::Unavailable,
             Self::Storage(Storage::PeriodNotRetained { .. }) => ErrorKind::OutOfRange,
-            Self::UnknownIndex(_) => ErrorKind::NotFound,
-            Self::IndexExists(_) => ErrorKind::AlreadyExists,
             Self::Storage(Storage::SnapshotTooOld { .. }) | Self::EventsReplaced(_) => ErrorKind::Aborted,
             // Not gRPC's `INTERNAL`, which clients treat as a broken connection and retry.
             Self::Storage(_) | Self::Internal(_) => ErrorKind::DataLoss,
@@ -282,29 +270,35 @@ impl NodeError {
     }
 }
 
+impl ErrorKind {
+    /// Returns the gRPC status code.
+    pub fn code(self) -> Code {
+        match self {
+            Self::InvalidArgument => Code::InvalidArgument,
+            Self::Unauthenticated => Code::Unauthenticated,
+            Self::PermissionDenied => Code::PermissionDenied,
+            Self::NotFound => Code::NotFound,
+            Self::AlreadyExists => Code::AlreadyExists,
+            Self::FailedPrecondition => Code::FailedPrecondition,
+            Self::OutOfRange => Code::OutOfRange,
+            Self::ResourceExhausted { .. } => Code::ResourceExhausted,
+            Self::Unavailable => Code::Unavailable,
+            Self::Aborted => Code::Aborted,
+            Self::OutcomeUnknown => Code::Unknown,
+            Self::DataLoss => Code::DataLoss,
+            Self::Internal => Code::Internal,
+        }
+    }
+}
+
 impl From<NodeError> for Status {
     fn from(error: NodeError) -> Self {
-        let message = error.to_string();
-        match error.kind() {
-            ErrorKind::InvalidArgument => Self::invalid_argument(message),
-            ErrorKind::Unauthenticated => Self::unauthenticated(message),
-            ErrorKind::PermissionDenied => Self::permission_denied(message),
-            ErrorKind::NotFound => Self::not_found(message),
-            ErrorKind::AlreadyExists => Self::already_exists(message),
-            ErrorKind::FailedPrecondition => Self::failed_precondition(message),
-            ErrorKind::OutOfRange => Self::out_of_range(message),
-            ErrorKind::ResourceExhausted { retry_after } => {
-                let mut status = Self::resource_exhausted(message);
-                let delay_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
-                status.metadata_mut().insert(RETRY_AFTER, MetadataValue::from(delay_ms));
-                status
-            }
-            ErrorKind::Unavailable => Self::unavailable(message),
-            ErrorKind::Aborted => Self::aborted(message),
-            ErrorKind::OutcomeUnknown => Self::unknown(message),
-            ErrorKind::DataLoss => Self::data_loss(message),
-            ErrorKind::Internal => Self::internal(message),
+        let mut status = Self::new(error.kind().code(), error.to_string());
+        if let ErrorKind::ResourceExhausted { retry_after } = error.kind() {
+            let delay_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
+            status.metadata_mut().insert(RETRY_AFTER, MetadataValue::from(delay_ms));
         }
+        status
     }
 }
 
@@ -318,8 +312,6 @@ pub(crate) fn unexpected(shard: ShardId, outcome: &Outcome) -> NodeError {
 
 #[cfg(test)]
 mod tests {
-    use tonic::Code;
-
     use super::*;
 
     #[test]

@@ -77,7 +77,7 @@ pub use self::{
     },
     config::Config,
     dispatcher::Dispatcher,
-    error::{ErrorKind, NodeError},
+    error::{ErrorKind, NodeError, ObjectKind},
     features::{
         job::{
             GameJobs,

@@ -17,7 +17,6 @@
 //! | `schedule` | runs statements and reports at given times |
 //! | `host` | the services that the SQL layer provides |
 
-mod access;
 mod alert;
 mod backoff;
 mod budget;
@@ -36,7 +35,6 @@ mod source;
 mod webhook;
 
 pub use self::{
-    access::{authorize_resume, other_end},
     alert::AlertTransition,
     host::{FailureKind, Host, Occurrence, QueryLimits, QueryRows, RunFailure, RunOutput},
     journal::{DeadLetter, Pages},

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use galoo_node::{Node, NodeError};
+use galoo_node::{Node, NodeError, ObjectKind};
 use galoo_proto::{
     pipes::{
         DropPipeRequest, Pipe, PipeKind, PipeStatus, SetPipePausedRequest, Sink, Source, Topic, TopicSettings,
@@ -37,7 +37,7 @@ pub async fn create(node: &Arc<Node>, mut pipe: Pipe) -> Result<Pipe, NodeError>
     topic::check_pipe_name(&pipe.name)?;
     let existing = declared(node, &pipe.game, PipeKind::Any).await?;
     if existing.iter().any(|other| other.name == pipe.name) {
-        return Err(NodeError::PipeExists(pipe.name));
+        return Err(NodeError::Exists(ObjectKind::Pipe(PipeKind::Any), pipe.name));
     }
     check_loop(node, &pipe)?;
     let has_zoned_times = node.local().cluster_version() >= galoo_proto::ClusterVersion::V5;
@@ -98,11 +98,11 @@ async fn prepare_sink(node: &Arc<Node>, game: &str, sink: &mut Sink) -> Result<(
 
 async fn ensure_topic(node: &Arc<Node>, name: &str) -> Result<Arc<Topic>, NodeError> {
     match node.catalog().topic(name).await {
-        Err(NodeError::UnknownTopic(_)) => {}
+        Err(NodeError::NotFound(ObjectKind::Topic, _)) => {}
         found => return found,
     }
     match node.catalog().create_topic(name, TopicSettings::default()).await {
-        Ok(_) | Err(NodeError::TopicExists(_)) => node.catalog().topic(name).await,
+        Ok(_) | Err(NodeError::Exists(ObjectKind::Topic, _)) => node.catalog().topic(name).await,
         Err(error) => Err(error),
     }
 }

@@ -9,7 +9,7 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use galoo_node::{
-    Node, NodeError,
+    Node, NodeError, ObjectKind,
     service::{AppendOptions, PartResult},
 };
 use galoo_proto::{
@@ -174,8 +174,7 @@ pub async fn replay_dead_letters(
     node.catalog().refresh_meta().await?;
     node.dispatcher().game(&request.game).await?;
     let pipe = node.meta().pipe(&request.game, &request.name).filter(|pipe| pipe.is(request.kind())).cloned();
-    let pipe =
-        pipe.ok_or_else(|| NodeError::UnknownPipe { kind: request.kind().noun(), name: request.name.clone() })?;
+    let pipe = pipe.ok_or_else(|| NodeError::NotFound(ObjectKind::Pipe(request.kind()), request.name.clone()))?;
     let mut target = Target::of(node, &pipe, request)?;
     let replayed = replayed_seqs(node, &pipe).await?;
 

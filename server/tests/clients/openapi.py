@@ -1,9 +1,8 @@
-"""Checks the OpenAPI document that a node serves against the node's behaviour and against the router's source.
+"""Checks the OpenAPI document that a node serves against the node's behaviour.
 
-Usage: openapi.py HOST:PORT ROUTER_SOURCE_DIRECTORY
+Usage: openapi.py HOST:PORT
 
-The node must have the game `rpg`, with the leaderboard `arena` on `scores:arena` and the rollup `per_hour`. The request
-examples are sent in the order of the document, with deletes last, so an example may rely on earlier ones.
+The node must have the game `rpg`, with the leaderboard `arena` on `scores:arena` and the rollup `per_hour`.
 """
 
 import json
@@ -14,17 +13,18 @@ import uuid
 from contextlib import closing
 from dataclasses import dataclass
 from http.client import HTTPConnection
-from pathlib import Path
 from urllib.parse import urlencode
 
 from jsonschema import Draft202012Validator
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
-ADDRESS, SOURCE = sys.argv[1], Path(sys.argv[2])
+ADDRESS = sys.argv[1]
 JSON = "application/json"
 METHODS = ("get", "post", "put", "delete", "patch")
 TIMEOUT_SECONDS = 60
-PREFIX = "{prefix}"
+# The examples of the other operations rely on these, in this order.
+FIRST = ["appendEvents", "mutatePlayer", "transact", "declareIndex", "putDocument", "declareEntityKind"]
+FIRST += ["createApplication", "putApplication", "createAuthorization", "appendPipelineEvents"]
 
 
 def connect():
@@ -144,22 +144,9 @@ def check_examples(node):
             check_examples(child)
 
 
-def routed_paths():
-    """Returns the paths in the router's source, because a running router cannot list them."""
-    source = "".join(file.read_text() for file in SOURCE.rglob("*.rs"))
-    assert not re.search(r"\.(nest|nest_service|route_service)\(", source), "this test only understands .route()"
-    literals = re.findall(r'\.route\(\s*(?:&format!\()?"([^"]+)"', source)
-    assert len(literals) == source.count(".route("), "the path of a route is not a literal"
-    aws_prefixes = json.loads(re.search(r"const PREFIXES: .* = (\[.*\]);", source)[1])
-    templates = [literal.replace("{{", "{").replace("}}", "}") for literal in literals]
-    return {template.replace(PREFIX, prefix) for template in templates for prefix in aws_prefixes}
-
-
 def check_routes():
-    """Checks that the router and the document have the same paths, and that no other method is served."""
+    """Checks that no method is served besides the documented ones."""
     documented = {prefix + path: item for path, item in DOCUMENT["paths"].items() for prefix in prefixes(item)}
-    differing = routed_paths() ^ set(documented)
-    assert not differing, f"only in the router or only in the document: {sorted(differing)}"
     for path, item in documented.items():
         for method in set(METHODS) - set(item):
             status, body = fetch(method, fill(path))
@@ -172,7 +159,8 @@ def load_operations(prefix):
     items = [(path, item) for path, item in DOCUMENT["paths"].items() if prefix in prefixes(item)]
     found = [Operation(key, prefix + path, item[key]) for path, item in items for key in item if key in METHODS]
     ordered = [one for one in found if one.method != "delete"] + [one for one in found[::-1] if one.method == "delete"]
-    return {operation.spec["operationId"]: operation for operation in ordered}
+    by_id = {operation.spec["operationId"]: operation for operation in ordered}
+    return {name: by_id[name] for name in FIRST if name in by_id} | by_id
 
 
 def send_examples(operations):
@@ -211,6 +199,10 @@ def send_common_failures(operation):
     operation.call(404, body, game="missing")
     if body is None:
         operation.call(400, query="misspelled=1")
+        # The error names the first parameter that the handler has not taken.
+        for name in (one["name"] for one in operation.parameters() if one["in"] == "query"):
+            message = operation.call(400, query=f"{name}=1&misspelled=1")["error"]["message"]
+            assert message != f'unknown query parameter "{name}"', f"{operation.path} does not take {name}"
         return
     misspelled = body | {"misspelled": 1}
     assert not validator(operation.spec["requestBody"]["content"][JSON]["schema"]).is_valid(misspelled), operation.path

@@ -11,14 +11,14 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from urllib.request import urlretrieve
 
 from galoo_nodes import KILL_WITH_PARENT, expect, expect_equal, running
 
 HERE = Path(__file__).resolve().parent
 CACHE = Path(os.environ.get("GALOO_CACHE", Path.home() / ".cache/galoo"))
-# The node serves this file unchanged.
-DOCUMENT = HERE.parents[2] / "crates/protocols/http/openapi.json"
-SCHEMAS = json.loads(DOCUMENT.read_text())["components"]["schemas"]
+# The schemas of the document that the node serves, by name.
+SCHEMAS = {}
 GENERATOR = CACHE / "jars/openapi-generator.jar"
 # Its library `native` does not compile if an alternative of a `oneOf` is a plain array.
 OLD_GENERATOR = CACHE / "jars/openapi-generator-old.jar"
@@ -34,18 +34,25 @@ def run(*command):
 
 
 def generate(generator, language, directory, *options):
-    run("java", QUICK_START, "-jar", generator, "generate", "-i", DOCUMENT, "-g", language, "-o", directory, *options)
+    document = directory.parent / "openapi.json"
+    run("java", QUICK_START, "-jar", generator, "generate", "-i", document, "-g", language, "-o", directory, *options)
 
 
 def check_java(cluster, generator, library, game):
     directory = cluster.scratch / game
     generate(generator, "java", directory, "--library", library)
-    sources = [*(directory / "src/main").rglob("*.java"), HERE / "Checks.java", HERE / library / "Library.java"]
+    sources = [*(directory / "src/main").rglob("*.java"), *HERE.glob("*.java"), HERE / library / "Library.java"]
     classes = directory / "classes"
     class_path = f"{classes}:{CACHE}/openapi-java/libs/*"
     run("javac", f"-J{QUICK_START}", "-encoding", "UTF-8", "-proc:none", "-cp", class_path, "-d", classes, *sources)
     cluster.cli("game", "create", game, "--shards", "2")
     run("java", QUICK_START, "-cp", class_path, "Checks", cluster.urls[0], game)
+
+    arena = f"{game}-arena"
+    cluster.cli("game", "create", arena, "--shards", "2")
+    cluster.cli("invariant", "set", arena, "gold", "--cell", "wallet:gold", "--floor", "0", "--conserved")
+    cluster.cli("leaderboard", "create", arena, "high_score", "--cell", "stats:score")
+    run("java", QUICK_START, "-cp", class_path, "Tutorial", cluster.urls[0], arena)
 
 
 def resolve(schema):
@@ -107,8 +114,10 @@ def check_unreal_unions(directory):
 
 
 def main():
-    check_discriminators()
     with running(sys.argv[1], 1) as cluster:
+        document, _ = urlretrieve(f"{cluster.urls[0]}/v1/openapi.json", cluster.scratch / "openapi.json")
+        SCHEMAS.update(json.loads(Path(document).read_text())["components"]["schemas"])
+        check_discriminators()
         unreal = cluster.scratch / "unreal"
         generate(GENERATOR, "cpp-ue4", unreal)
         check_unreal_player_ids(unreal)

@@ -1,4 +1,4 @@
-"""Compares the reference's tables of limits, HTTP routes and gRPC methods with their definitions. It needs no node.
+"""Compares the reference's tables of limits, HTTP routes and gRPC methods with their definitions.
 
 tables.py GALOO limits routes methods
 """
@@ -6,8 +6,9 @@ tables.py GALOO limits routes methods
 import json
 import re
 from pathlib import Path
+from urllib.request import urlopen
 
-from galoo_nodes import expect, run_scenarios
+from galoo_nodes import expect, run_scenarios, running
 
 ROOT = Path(__file__).resolve().parents[3]
 DAY_MS = 86_400_000
@@ -154,14 +155,15 @@ def limits(_binary):
     expect(not unlisted, f"add to limits.md and to LIMIT_ROWS: {sorted(unlisted)}")
 
 
-def routes(_binary):
+def routes(binary):
     """Compares paths, whatever the names of their parameters."""
 
     def pattern(path):
         return re.sub(r"\{\w+\}", "{}", path)
 
     prefix = "/v1/games/{game}"
-    paths = json.loads((ROOT / "crates/protocols/http/openapi.json").read_text())["paths"]
+    with running(binary, 1) as cluster, urlopen(f"{cluster.urls[0]}/v1/openapi.json") as response:
+        paths = json.load(response)["paths"]
     real = {pattern(path.removeprefix(prefix)) for path in paths if path.startswith(prefix)}
     [table] = [block for block in page("http.md").split("\n\n") if block.startswith("| Route below")]
     documented = {pattern(path) for path in re.findall(r"`[A-Z]+ (/[^`]+)`", table)}

@@ -28,7 +28,7 @@ use tokio::{
 use tracing::{debug, info};
 
 use super::Client;
-use crate::{Access, Node, NodeError, blocking};
+use crate::{Access, Node, NodeError, ObjectKind, blocking};
 
 const ROW: &str = "audit";
 const EVENT_TYPE: &str = "audit.v1";
@@ -271,7 +271,7 @@ impl AuditPages {
             return Ok(None);
         }
         let views = match self.node.reads().game_views(SYSTEM_GAME).await {
-            Err(NodeError::UnknownGame(_)) => return Ok(None),
+            Err(NodeError::NotFound(ObjectKind::Game, _)) => return Ok(None),
             views => views?,
         };
         let view = views.into_iter().find(|view| view.range().contains(Token::of(ROW)));

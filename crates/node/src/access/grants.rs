@@ -14,7 +14,7 @@ use galoo_proto::{
 };
 
 use super::Principal;
-use crate::{Access, NodeError};
+use crate::{Access, NodeError, ObjectKind};
 
 /// Returns the grant that an API key's scope stands for. The Kinesis scope has none.
 fn scope_grant(key: &ApiKeyRecord) -> Option<Grant> {
@@ -77,9 +77,9 @@ impl Access {
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };
         Err(match rejection.reason() {
-            Reason::UserUnknown => NodeError::UnknownUser(subject.name),
-            Reason::ApiKeyUnknown => NodeError::UnknownApiKey(subject.name),
-            Reason::GameUnknown => NodeError::UnknownGame(game),
+            Reason::UserUnknown => NodeError::NotFound(ObjectKind::User, subject.name),
+            Reason::ApiKeyUnknown => NodeError::NotFound(ObjectKind::ApiKey, subject.name),
+            Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, game),
             _ => NodeError::InvalidState(format!(
                 "there are {} grants; the limit is {}",
                 rejection.found, rejection.limit

@@ -12,7 +12,7 @@ use galoo_proto::{
     validate::{self, Invalid},
 };
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 /// The length of a key's id.
 const ID_BYTES: usize = 16;
@@ -49,8 +49,8 @@ fn record_of(game: &str, id: &str, outcome: MetaOutcome) -> Result<ApiKeyRecord,
         _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
     };
     Err(match rejection.reason() {
-        Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-        Reason::ApiKeyUnknown => NodeError::UnknownApiKey(id.to_owned()),
+        Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, game.to_owned()),
+        Reason::ApiKeyUnknown => NodeError::NotFound(ObjectKind::ApiKey, id.to_owned()),
         _ => {
             let found = rejection.found;
             let limit = rejection.limit;

@@ -12,7 +12,7 @@ use galoo_proto::{
 };
 
 use super::api_keys::check_labels;
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 fn check(application: &Application) -> Result<(), Invalid> {
     check_labels(&application.name, &application.description)?;
@@ -71,7 +71,7 @@ impl Catalog {
                 let _lags = self.sync_catalog().await;
                 Ok(record.application)
             }
-            Some(meta_outcome::Result::Rejected(_)) => Err(NodeError::UnknownGame(game.to_owned())),
+            Some(meta_outcome::Result::Rejected(_)) => Err(NodeError::NotFound(ObjectKind::Game, game.to_owned())),
             _ => Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         }
     }

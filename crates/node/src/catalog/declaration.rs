@@ -18,7 +18,9 @@ use galoo_proto::{
 use galoo_storage::view::View;
 use tracing::debug;
 
-use crate::{Catalog, NodeError, dispatcher::retry::resharding, error::unexpected, writes::reroute::is_rerouted};
+use crate::{
+    Catalog, NodeError, ObjectKind, dispatcher::retry::resharding, error::unexpected, writes::reroute::is_rerouted,
+};
 
 /// Maximum rounds of propagation. Each round after the first reaches the children of concurrent splits.
 const PROPAGATION_ROUNDS_MAX: usize = 8;
@@ -74,7 +76,7 @@ impl Catalog {
 
     fn refusal<D: Declaration>(&self, game: &str, name: &str, limited: &str, rejection: &Rejection) -> NodeError {
         if rejection.reason() == Reason::GameUnknown {
-            return NodeError::UnknownGame(game.to_owned());
+            return NodeError::NotFound(ObjectKind::Game, game.to_owned());
         }
         D::refusal(self, game, name, rejection.reason()).unwrap_or_else(|| {
             let Rejection { found, limit, .. } = rejection;
@@ -90,7 +92,7 @@ impl Catalog {
         self.propagate_in_rounds(game, commands).await.map_err(|failure| {
             debug!(game, %failure, "a committed definition has not reached every shard");
             match failure {
-                NodeError::UnknownGame(_) => failure,
+                NodeError::NotFound(ObjectKind::Game, _) => failure,
                 NodeError::Unavailable { shard, .. } | NodeError::OutcomeUnknown { shard } => {
                     NodeError::OutcomeUnknown { shard }
                 }

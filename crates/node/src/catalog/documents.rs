@@ -11,7 +11,7 @@ use galoo_proto::{
     },
 };
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 /// The result of a request to change a document. It has the document without its body.
 #[derive(Debug)]
@@ -68,7 +68,9 @@ impl Catalog {
         let command = ChangeDocument { game: game_id.0, change: Some(change), expected_version };
         let outcome = match self.dispatcher.propose_meta(Body::ChangeDocument(command)).await?.result {
             Some(meta_outcome::Result::Document(outcome)) => outcome,
-            Some(meta_outcome::Result::Rejected(_)) => return Err(NodeError::UnknownGame(game.to_owned())),
+            Some(meta_outcome::Result::Rejected(_)) => {
+                return Err(NodeError::NotFound(ObjectKind::Game, game.to_owned()));
+            }
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };
         let limit = match outcome.status() {

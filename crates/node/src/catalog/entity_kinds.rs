@@ -23,7 +23,7 @@ use galoo_storage::{
 };
 use tracing::info;
 
-use crate::{Catalog, NodeError, blocking};
+use crate::{Catalog, NodeError, ObjectKind, blocking};
 
 /// Maximum rounds over the shards in one declaration. Three suffice, unless shards split meanwhile.
 const ATTRIBUTION_ROUNDS_MAX: usize = 8;
@@ -93,7 +93,7 @@ impl Catalog {
             return Ok((kind, outcome.result.is_some()));
         };
         Err(match rejection.reason() {
-            Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
+            Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, game.to_owned()),
             Reason::TableExists => {
                 NodeError::ObjectExists(format!("game {game:?} already has a table or view named {:?}", kind.name))
             }
@@ -112,7 +112,7 @@ impl Catalog {
         let _lags = self.sync_catalog().await;
         let Some(meta_outcome::Result::Rejected(rejection)) = outcome.result else { return Ok(()) };
         Err(match rejection.reason() {
-            Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
+            Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, game.to_owned()),
             Reason::TableIsRead => self.dependent_view(game, &[name.to_owned()]).unwrap_or_else(|| {
                 NodeError::InvalidState(format!("a view depends on entity kind {name:?}; drop that view first"))
             }),

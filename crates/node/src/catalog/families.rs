@@ -14,7 +14,7 @@ use galoo_proto::{
 use galoo_storage::view::View;
 
 use super::{declaration::Declaration, games::protected_error, invariants::conserved_with_ttl};
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 fn drop_command(family: &FamilyDefinition) -> Body {
     Body::DropFamily(command::DropFamily { name: family.name.clone(), revision: family.revision })
@@ -43,7 +43,7 @@ impl Declaration for FamilyDefinition {
     }
 
     fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
-        (reason == Reason::FamilyUnknown).then(|| NodeError::UnknownFamily(name.to_owned()))
+        (reason == Reason::FamilyUnknown).then(|| NodeError::NotFound(ObjectKind::Family, name.to_owned()))
     }
 
     fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {
@@ -93,7 +93,7 @@ impl Catalog {
         let declared = self.families(game).await?.into_iter().find(|family| family.name == name);
         let family = match declared {
             Some(family) => family,
-            None if retention_ms == Some(0) => return Err(NodeError::UnknownFamily(name.to_owned())),
+            None if retention_ms == Some(0) => return Err(NodeError::NotFound(ObjectKind::Family, name.to_owned())),
             None => FamilyDefinition::undeclared(name),
         };
         self.define_family(game, family.tracked(retention_ms)).await

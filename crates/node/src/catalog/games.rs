@@ -19,7 +19,7 @@ use galoo_proto::{
 };
 
 use super::replicas::check_replicas;
-use crate::{Catalog, NodeError, node::DEADLINE};
+use crate::{Catalog, NodeError, ObjectKind, node::DEADLINE};
 
 /// Default number of shards of a game.
 const DEFAULT_SHARDS: u32 = 8;
@@ -147,7 +147,7 @@ impl Catalog {
     pub(crate) async fn read_latest_meta(&self, game: &str) -> Result<(Arc<MetaState>, GameId), NodeError> {
         self.dispatcher.wait_for_barrier(ShardId(META_GROUP)).await?;
         let meta = self.local.meta_watch().borrow().clone();
-        let game = meta.game(game).ok_or_else(|| NodeError::UnknownGame(game.to_owned()))?;
+        let game = meta.game(game).ok_or_else(|| NodeError::NotFound(ObjectKind::Game, game.to_owned()))?;
         let id = GameId(game.id);
         Ok((meta, id))
     }
@@ -205,8 +205,8 @@ pub(crate) fn game(name: &str, outcome: MetaOutcome) -> Result<GameRecord, NodeE
             let limit = rejection.limit;
             let found = rejection.found;
             Err(match rejection.reason() {
-                Reason::GameExists => NodeError::GameExists(name.to_owned()),
-                Reason::GameUnknown => NodeError::UnknownGame(name.to_owned()),
+                Reason::GameExists => NodeError::Exists(ObjectKind::Game, name.to_owned()),
+                Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, name.to_owned()),
                 Reason::GameIsProtected => protected_error(name),
                 Reason::TooManyGames => {
                     NodeError::InvalidState(format!("too many games: the cluster has {found}; the limit is {limit}"))

@@ -18,7 +18,9 @@ use galoo_storage::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::{Catalog, NodeError, blocking, cluster::replication::DriverError, ingest::definition, node::DEADLINE};
+use crate::{
+    Catalog, NodeError, ObjectKind, blocking, cluster::replication::DriverError, ingest::definition, node::DEADLINE,
+};
 
 /// Returns the properties that a new or changed event type declares as floats, unless another type disagrees.
 fn new_floats(before: &IngestPolicy, after: &IngestPolicy) -> Vec<String> {
@@ -80,7 +82,7 @@ impl Catalog {
                 None => return self.wait_for_policy(game, revision).await,
                 Some(meta_outcome::Result::Rejected(rejection))
                     if rejection.reason() == Reason::IngestPolicyChanged => {}
-                Some(_) => return Err(NodeError::UnknownGame(game.to_owned())),
+                Some(_) => return Err(NodeError::NotFound(ObjectKind::Game, game.to_owned())),
             }
         }
         Err(NodeError::InvalidState(format!("other clients keep changing the ingest policy of game {game:?}; retry")))

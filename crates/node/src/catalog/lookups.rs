@@ -10,7 +10,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 impl Catalog {
     /// Returns a game's lookup tables from this node's meta replica, sorted by name.
@@ -58,8 +58,8 @@ impl Catalog {
         let found = rejection.found;
         Err(match rejection.reason() {
             Reason::TableChanged => return Ok(false),
-            Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-            Reason::TableExists => NodeError::TableExists(names.join(", ")),
+            Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, game.to_owned()),
+            Reason::TableExists => NodeError::Exists(ObjectKind::Table, names.join(", ")),
             Reason::TableIsRead => {
                 let unknown = || NodeError::HasDependents { name: names.join(", "), by: "unknown".to_owned() };
                 self.dependent_view(game, &names).unwrap_or_else(unknown)

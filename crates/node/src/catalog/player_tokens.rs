@@ -13,7 +13,7 @@ use galoo_proto::{
 };
 use tokio::time::timeout;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 /// How long an erasure waits for each of its two requests to the meta group.
 const ERASURE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -85,7 +85,7 @@ impl Catalog {
     async fn change_player_tokens(&self, game: &str, id: GameId, change: Change) -> Result<(), NodeError> {
         let command = ChangePlayerTokens { game: id.0, change: Some(change) };
         match self.dispatcher.propose_meta(Body::ChangePlayerTokens(command)).await?.result {
-            Some(meta_outcome::Result::Rejected(_)) => Err(NodeError::UnknownGame(game.to_owned())),
+            Some(meta_outcome::Result::Rejected(_)) => Err(NodeError::NotFound(ObjectKind::Game, game.to_owned())),
             _ => Ok(()),
         }
     }

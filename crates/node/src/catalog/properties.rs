@@ -22,7 +22,7 @@ use galoo_storage::{
 };
 
 use super::declaration::Declaration;
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 impl Declaration for PropertyDeclarations {
     fn limited(change: &meta_command::Body) -> &'static str {
@@ -36,7 +36,7 @@ impl Declaration for PropertyDeclarations {
     }
 
     fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
-        (reason == Reason::PropertyUnknown).then(|| NodeError::UnknownProperty(name.to_owned()))
+        (reason == Reason::PropertyUnknown).then(|| NodeError::NotFound(ObjectKind::Property, name.to_owned()))
     }
 
     fn missing(meta: &MetaState, game: GameId, view: &View) -> galoo_storage::Result<Vec<Body>> {

@@ -16,7 +16,7 @@ use galoo_proto::{
 use galoo_storage::{compaction::property_indexes::indexable_segments, segment::IndexTarget};
 use tracing::debug;
 
-use crate::{Catalog, NodeError, blocking};
+use crate::{Catalog, NodeError, ObjectKind, blocking};
 
 impl Catalog {
     /// Creates the index on an event property if `is_indexed`, and otherwise drops it. Returns false if there was
@@ -82,7 +82,7 @@ impl Catalog {
             return Ok(Vec::new());
         }
         let meta = self.local.meta();
-        let id = meta.game(game).ok_or_else(|| NodeError::UnknownGame(game.to_owned()))?.id;
+        let id = meta.game(game).ok_or_else(|| NodeError::NotFound(ObjectKind::Game, game.to_owned()))?.id;
         let mut unreported: BTreeSet<u64> = BTreeSet::new();
         let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
         for shard in meta.shards().filter(|shard| shard.game == id) {

@@ -8,7 +8,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 impl Catalog {
     /// Applies all changes or none. Returns `false`, and changes nothing, if a table, a view or the namespace is not
@@ -36,8 +36,8 @@ impl Catalog {
         let found = rejection.found;
         Err(match rejection.reason() {
             Reason::TableChanged => return Ok(false),
-            Reason::GameUnknown => NodeError::UnknownGame(game),
-            Reason::TableExists => NodeError::TableExists(listed),
+            Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, game),
+            Reason::TableExists => NodeError::Exists(ObjectKind::Table, listed),
             Reason::ViewInvalid => NodeError::InvalidRequest(format!(
                 "after the change to {listed}, a view would read a dropped table, be recursive, or expand to more \
                  than {limit} views"

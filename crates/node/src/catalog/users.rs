@@ -13,7 +13,7 @@ use galoo_proto::{
     meta::{DropUser, MetaOutcome, SetUser, UserRecord, meta_command, meta_outcome, rejection::Reason},
 };
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 impl Catalog {
     /// Creates a user or changes a password. A new user has no role, unless `is_operator` gives it that one.
@@ -91,8 +91,8 @@ impl Catalog {
             _ => return Err(NodeError::OutcomeUnknown { shard: ShardId(META_GROUP) }),
         };
         Err(match rejection.reason() {
-            Reason::UserExists => NodeError::UserExists(name.to_owned()),
-            Reason::UserUnknown => NodeError::UnknownUser(name.to_owned()),
+            Reason::UserExists => NodeError::Exists(ObjectKind::User, name.to_owned()),
+            Reason::UserUnknown => NodeError::NotFound(ObjectKind::User, name.to_owned()),
             _ => NodeError::InvalidState(format!(
                 "there are {} users; the limit is {}",
                 rejection.found, rejection.limit

@@ -9,7 +9,7 @@ use galoo_proto::{
     meta::{CreateView, DropViews, MetaOutcome, ViewDefinition, meta_command, meta_outcome, rejection::Reason},
 };
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 impl Catalog {
     /// Creates a view, or replaces one of the same name if `replace` is true.
@@ -66,12 +66,12 @@ impl Catalog {
         let found = rejection.found;
         let listed = names.join(", ");
         Err(match rejection.reason() {
-            Reason::GameUnknown => NodeError::UnknownGame(game.to_owned()),
-            Reason::TableExists => NodeError::TableExists(listed),
+            Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, game.to_owned()),
+            Reason::TableExists => NodeError::Exists(ObjectKind::Table, listed),
             Reason::ViewUnknown => {
                 let existing = self.named_queries(game);
                 let unknown = names.iter().find(|name| !existing.iter().any(|view| view.name == **name));
-                NodeError::UnknownView(unknown.cloned().unwrap_or(listed))
+                NodeError::NotFound(ObjectKind::View, unknown.cloned().unwrap_or(listed))
             }
             Reason::TableIsRead => {
                 let unknown = || NodeError::InvalidState(format!("a view depends on {listed:?}; drop that view first"));

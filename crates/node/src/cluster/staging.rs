@@ -36,7 +36,7 @@ use galoo_storage::{
 use tracing::{debug, info};
 
 use crate::{
-    Catalog, Clock, Dispatcher, LocalNode, NodeError, Placement, Transfers, blocking,
+    Catalog, Clock, Dispatcher, LocalNode, NodeError, ObjectKind, Placement, Transfers, blocking,
     cluster::placement::members::refusal, error::unexpected, node::DEADLINE,
 };
 
@@ -299,7 +299,7 @@ impl Staging {
     pub async fn resume_retention(self: &Arc<Self>, game: &GameRecord) -> Result<(), NodeError> {
         match rejection(&self.propose_idempotent(Body::ResumeRetention(ResumeRetention { game: game.id })).await?) {
             None => self.catalog.refresh_meta().await,
-            Some(_) => Err(NodeError::UnknownGame(game.name.clone())),
+            Some(_) => Err(NodeError::NotFound(ObjectKind::Game, game.name.clone())),
         }
     }
 }

@@ -10,7 +10,7 @@ use galoo_proto::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Dispatcher, NodeError,
+    Dispatcher, NodeError, ObjectKind,
     cluster::replication::DriverError,
     writes::reroute::{is_out_of_order, is_rerouted},
 };
@@ -46,7 +46,7 @@ impl Dispatcher {
     /// Like [`Self::game`], but fails if the game has been dropped and another one has taken its name.
     pub(crate) async fn same_game(&self, name: &str, id: GameId) -> Result<Arc<Game>, NodeError> {
         let game = self.game(name).await?;
-        if game.record.id == id.0 { Ok(game) } else { Err(NodeError::UnknownGame(name.to_owned())) }
+        if game.record.id == id.0 { Ok(game) } else { Err(NodeError::NotFound(ObjectKind::Game, name.to_owned())) }
     }
 
     /// Applies an idempotent command in the shard that owns `token`, across splits, merges and unknown outcomes.

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-use crate::{NodeError, runtime::components};
+use crate::{NodeError, ObjectKind, runtime::components};
 
 components!(local: LocalNode, reads: Reads, maintenance: Maintenance);
 
@@ -112,7 +112,10 @@ impl<S> LedShard<S> {
         };
         // An outage, a full disk and a shutdown are reported elsewhere, and a dropped game has no work left.
         if failure.is_retryable()
-            || matches!(failure, NodeError::ResourceExhausted(_) | NodeError::Stopping | NodeError::UnknownGame(_))
+            || matches!(
+                failure,
+                NodeError::ResourceExhausted(_) | NodeError::Stopping | NodeError::NotFound(ObjectKind::Game, _)
+            )
         {
             debug!(worker = W::NAME, %shard, %failure, "background work was interrupted; retrying");
             return NextVisit::NextRound;

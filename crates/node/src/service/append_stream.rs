@@ -8,7 +8,7 @@ use galoo_proto::{ShardId, TokenRange, data::AppendRequest};
 use tokio::sync::watch;
 
 use crate::{
-    Node, NodeError,
+    Node, NodeError, ObjectKind,
     cluster::replication::DriverError,
     writes::append::{AppendOptions, PartResult},
 };
@@ -52,7 +52,7 @@ impl AppendStream {
         let results = match begun {
             Ok(results) => results,
             Err(error) => {
-                position.finish(matches!(error, NodeError::Invalid(_) | NodeError::UnknownGame(_)));
+                position.finish(matches!(error, NodeError::Invalid(_) | NodeError::NotFound(ObjectKind::Game, _)));
                 return Err(error);
             }
         };

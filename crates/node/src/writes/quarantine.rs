@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::append::{AppendOptions, check_event};
-use crate::{EventChange, NodeError, Writes, blocking, error::unexpected, ingest::policy::Policy};
+use crate::{EventChange, NodeError, ObjectKind, Writes, blocking, error::unexpected, ingest::policy::Policy};
 
 /// The size of dead letters at which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
@@ -143,7 +143,7 @@ impl Writes {
     /// Returns a view of the system game's shard for `token`, or `None` if there is no system game.
     pub(super) async fn system_view(&self, token: Token) -> Result<Option<View>, NodeError> {
         match self.reads.open_views(SYSTEM_GAME, Some(&[token]), &BTreeMap::new()).await {
-            Err(NodeError::UnknownGame(_)) => Ok(None),
+            Err(NodeError::NotFound(ObjectKind::Game, _)) => Ok(None),
             opened => Ok(opened?.views.pop()),
         }
     }
@@ -182,7 +182,7 @@ impl Writes {
     pub async fn quarantined(&self, game: &str) -> Result<QuarantinePages, NodeError> {
         let Some(policy) = self.latest_policy(game).await? else { return Ok(QuarantinePages { letters: None }) };
         let views = match self.reads.game_views(SYSTEM_GAME).await {
-            Err(NodeError::UnknownGame(_)) => Vec::new(),
+            Err(NodeError::NotFound(ObjectKind::Game, _)) => Vec::new(),
             views => views?,
         };
         let filter = EventFilter { event_types: Some(vec![letter_type(&policy)]), ..EventFilter::default() };

@@ -20,7 +20,7 @@ use super::{
     expiries, idempotency,
 };
 use crate::{
-    NodeError, Writes,
+    NodeError, ObjectKind, Writes,
     node::{DEADLINE, RETRY_DELAY},
     reads::locks::{LockWaiter, still_locked},
 };
@@ -300,7 +300,7 @@ impl Writes {
                 return Ok(output);
             }
             if self.local.meta().game_with_id(GameId(game.record.id)).is_none() {
-                return Err(NodeError::UnknownGame(game.record.name.clone()));
+                return Err(NodeError::NotFound(ObjectKind::Game, game.record.name.clone()));
             }
         }
     }

@@ -20,6 +20,7 @@ use galoo_node::{
         record_call,
     },
 };
+use galoo_operations::check_writable;
 use galoo_proto::data::{
     AliasRequest, AliasResponse, AnswerBatch, AppendPart, AppendRequest, AppendResponse, CallBatch, CallError,
     ExportPlayerRequest, ExportStateRequest, GetManyRequest, GetManyResponse, GetRequest, GetResponse,
@@ -32,7 +33,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 pub(crate) use self::player_tokens::accepts_player_token;
 use self::put_values::OmittedValues;
-use crate::{gate, system_game::check_writable};
+use crate::gate;
 
 /// Batches of one append stream that are in flight. Further batches wait in the HTTP/2 flow-control window.
 const STREAM_BATCHES_MAX: usize = 64;

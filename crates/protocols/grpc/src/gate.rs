@@ -1,6 +1,6 @@
 //! Authenticates every call on the gRPC port, checks that the caller may use the service, and records its metrics.
 //!
-//! The services of this crate check each call's own permission ([`crate::rules`]), because that depends on the
+//! The table of operations and the data service check each call's own permission, because that depends on the
 //! request's game. A service that is not listed here needs a node certificate. A player token reaches only a few
 //! methods of the data service.
 
@@ -15,10 +15,11 @@ use futures::{StreamExt, stream};
 use galoo_auth::{ApiKeyHash, CertificateRole};
 use galoo_node::{
     NodeError, NodeHandle,
-    access::{AuditEntry, Client, Credentials, Origin, Permission, Principal},
+    access::{Client, Credentials, Origin, Principal},
     service::{CallOutcome, record_call},
     transport,
 };
+use galoo_operations::Rule;
 use galoo_proto::FILE_DESCRIPTORS;
 use prost::Message;
 use prost_types::FileDescriptorSet;
@@ -158,11 +159,8 @@ async fn require_operator(node_handle: &NodeHandle, client: &Client, method: Opt
     if client.principal.is_unrestricted() {
         return Ok(());
     }
-    let node = node_handle.node()?;
-    let Err(denial) = node.access().authorize(&client.principal, Permission::Operate).await else { return Ok(()) };
-    let (denial, action) = (Status::from(denial), snake_case(method.unwrap_or_default()));
-    node.access().audit(AuditEntry::new(client, &action, "", "", denial.code())).await;
-    Err(denial)
+    let rule = Rule::operator("").named(snake_case(method.unwrap_or_default())).audited("");
+    Ok(rule.authorize(node_handle.node()?, client).await?)
 }
 
 /// Repeats [`require_operator`] for each part of a request's body and at its end. Otherwise a client could open a call,

@@ -3,18 +3,14 @@
 //! All services are registered from the start. Health reports `SERVING` while the node is ready. Raft connections
 //! share the port ([`transport::taken_out`]).
 
-mod access;
-mod admin;
 mod coalesce;
 mod data;
 mod gate;
 mod health;
 mod large_requests;
 mod limits;
-mod pipes;
+mod operations;
 mod router;
-mod rules;
-mod system_game;
 mod web;
 
 use std::{sync::Arc, time::Duration};
@@ -37,7 +33,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tower::util::MapResponseLayer;
 
 pub use self::limits::SCANS_MAX;
-use self::{coalesce::Coalescing, rules::Guarded};
+use self::{coalesce::Coalescing, operations::Operations};
 
 /// HTTP/2 flow-control window of a stream: the protocol's default of 64 KiB throttles batches.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -62,10 +58,7 @@ impl Services {
         let data = DataServer::new(data::DataService(Service::new(node_handle.clone())))
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let service = Service::new(node_handle.clone());
-        let admin = AdminServer::new(Guarded(service.clone(), Arc::new(admin::AdminService(service.clone()))));
-        let pipes = PipesServer::new(Guarded(service.clone(), Arc::new(pipes::PipesService(service.clone()))));
-        let access = AccessServer::new(Guarded(service.clone(), Arc::new(access::AccessService(service))));
+        let operations = Arc::new(Operations(Service::new(node_handle.clone())));
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
@@ -76,9 +69,9 @@ impl Services {
             .add_service(health)
             .add_service(reflection().build_v1()?)
             .add_service(reflection().build_v1alpha()?)
-            .add_service(admin)
-            .add_service(pipes)
-            .add_service(access)
+            .add_service(AdminServer::from_arc(operations.clone()))
+            .add_service(PipesServer::from_arc(operations.clone()))
+            .add_service(AccessServer::from_arc(operations))
             .add_service(transport::peer_service(node_handle.clone()));
         Ok(Self(limits::Limited::new(node_handle, router::Router::new(data, routes))))
     }

@@ -10,7 +10,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use axum::{
     extract::{ConnectInfo, FromRequestParts, Request},
-    http::{Extensions, HeaderMap, HeaderValue, StatusCode, header, request::Parts, uri::Authority},
+    http::{Extensions, HeaderMap, HeaderValue, header, request::Parts, uri::Authority},
 };
 use futures::{Stream, StreamExt, stream};
 use galoo_node::{
@@ -23,7 +23,7 @@ use crate::{
     Context, PROTOCOL, Shared,
     body::{self, Body},
     connections,
-    error::ApiError,
+    error::{ApiError, ErrorCode},
     player_tokens::authorize_role_or_token,
     query::Query,
 };
@@ -41,7 +41,7 @@ impl Caller {
 
     fn new(headers: &HeaderMap, extensions: &Extensions) -> Result<Self, ApiError> {
         let Some(ConnectInfo(client)) = extensions.get::<ConnectInfo<connections::Client>>() else {
-            return Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "the request has no connection"));
+            return Err(ApiError::new(ErrorCode::Internal, "the request has no connection"));
         };
         Ok(Self { headers: headers.clone(), origin: client.connection.origin() })
     }
@@ -159,6 +159,15 @@ pub(crate) async fn authenticate(context: &Context, headers: &HeaderMap, origin:
     })
 }
 
+/// Authenticates a request to a route of `game`.
+pub(crate) async fn authenticate_for(context: &Context, caller: &Caller, game: &str) -> Result<Client, ApiError> {
+    let client = authenticate(context, &caller.headers, caller.origin).await?;
+    if game == SYSTEM_GAME {
+        return Err(ApiError::denied(format!("game {game:?} stores Galoo's own data and has no HTTP routes")));
+    }
+    Ok(client)
+}
+
 /// Authenticates a request, and checks that its client may perform `action` on `game`.
 pub(crate) async fn authorize(
     context: &Context,
@@ -166,10 +175,7 @@ pub(crate) async fn authorize(
     game: &str,
     action: Action,
 ) -> Result<Client, ApiError> {
-    let client = authenticate(context, &caller.headers, caller.origin).await?;
-    if game == SYSTEM_GAME {
-        return Err(ApiError::denied(format!("game {game:?} stores Galoo's own data and has no HTTP routes")));
-    }
+    let client = authenticate_for(context, caller, game).await?;
     if !client.principal.is_unrestricted() {
         context.service.node()?.access().authorize(&client.principal, Permission::Game(game, action)).await?;
     }
@@ -318,7 +324,7 @@ impl Post {
 }
 
 /// Checks the `Content-Type` header, and returns whether it names NDJSON instead of JSON.
-fn is_ndjson(headers: &HeaderMap, action: Action) -> Result<bool, ApiError> {
+pub(crate) fn is_ndjson(headers: &HeaderMap, action: Action) -> Result<bool, ApiError> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(false) };
     let media_type = value.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
     match media_type.trim_ascii().to_ascii_lowercase().as_slice() {

@@ -13,49 +13,29 @@ mod management;
 mod mapping;
 
 use axum::{
-    Router,
     http::{HeaderMap, header::AUTHORIZATION},
     middleware,
-    routing::{get, post},
+    routing::post,
 };
 
-use crate::Context;
+pub(crate) use self::{
+    error::{error_response_name, error_responses},
+    events::routes as event_routes,
+};
+use crate::{Context, openapi::Routes};
 
 /// The path prefixes of every route. `/live` is the name of the product's API Gateway stage.
 const PREFIXES: [&str; 2] = ["", "/live"];
 
-/// Returns the route that appends events. It always requires credentials.
-pub(crate) fn event_routes() -> Router<Context> {
-    PREFIXES.into_iter().fold(Router::new(), |routes, prefix| {
-        routes.route(&format!("{prefix}/applications/{{id}}/events"), post(events::append))
-    })
+fn group() -> Routes {
+    Routes::tagged("AWS pipeline").below(&PREFIXES)
 }
 
-/// Returns all routes, for the main HTTP port.
-pub(crate) fn routes(context: &Context) -> Router<Context> {
-    let management = PREFIXES.into_iter().fold(Router::new(), |routes, prefix| {
-        routes
-            .route(
-                &format!("{prefix}/applications"),
-                get(management::list_applications).post(management::create_application),
-            )
-            .route(
-                &format!("{prefix}/applications/{{id}}"),
-                get(management::get_application)
-                    .put(management::put_application)
-                    .delete(management::delete_application),
-            )
-            .route(
-                &format!("{prefix}/applications/{{id}}/authorizations"),
-                get(management::list_keys).post(management::create_key),
-            )
-            .route(
-                &format!("{prefix}/applications/{{id}}/authorizations/{{key}}"),
-                get(management::get_key).put(management::put_key).delete(management::delete_key),
-            )
-    });
-    let management = management.route_layer(middleware::from_fn_with_state(context.clone(), guard::apply));
-    management.merge(event_routes()).route("/", post(kinesis::handle))
+/// Returns all routes, for the main HTTP port. The OpenAPI document omits the Kinesis API, which AWS describes.
+pub(crate) fn routes(context: &Context) -> Routes {
+    let guard = middleware::from_fn_with_state(context.clone(), guard::apply);
+    let management = management::routes().map(|router| router.route_layer(guard));
+    management.merge(event_routes()).map(|router| router.route("/", post(kinesis::handle)))
 }
 
 /// Returns the last word of the `Authorization` header, which is the key with or without a `Bearer` scheme.

@@ -201,8 +201,8 @@ fn inflate(budget: &Budget, compressed: &[u8]) -> Result<Body, ApiError> {
 }
 
 /// Returns the JSON response of a read, which counts towards the response budget until it has been sent.
-pub(crate) fn respond(context: &Context, text: String) -> Result<Response, ApiError> {
-    Ok(json::response(counted(context, text.into_bytes())?))
+pub(crate) fn respond(context: &Context, text: impl Into<Vec<u8>>) -> Result<Response, ApiError> {
+    Ok(json::response(counted(context, text.into())?))
 }
 
 /// Counts a response's bytes towards the response budget until they are dropped.

@@ -5,14 +5,12 @@
 use std::{convert::Infallible, time::Duration};
 
 use axum::{
-    Router,
     extract::{Path, RawQuery, State, rejection::PathRejection},
     http::{HeaderMap, header},
     response::{
         IntoResponse, Response, Sse,
         sse::{Event, KeepAlive},
     },
-    routing::get,
 };
 use futures::{StreamExt, stream};
 use galoo_node::{
@@ -22,7 +20,12 @@ use galoo_node::{
 use galoo_proto::{
     changes::change_json,
     data::{WatchRequest, WatchResponse, watch_request::Start},
+    limits::{FAMILIES_MAX, SUBSCRIPTION_PLAYERS_MAX},
+    lossless,
 };
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -30,12 +33,12 @@ use crate::{
     Context,
     access::{Caller, limit_player, limit_rate, until_revoked},
     body,
-    error::ApiError,
-    json,
+    error::{ApiError, ErrorResponse},
+    json::{self, Verbatim},
+    openapi::{Routes, foreign::StateChange},
     player_tokens::authorize_role_or_token,
     query::Query,
-    stream::KEEP_ALIVE_INTERVAL,
-    value,
+    stream::{KEEP_ALIVE_INTERVAL, failure},
 };
 
 /// Changes per page if the request sets no limit.
@@ -49,8 +52,28 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// A page that has not caught up ends after this time, with the progress so far.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(10);
 
-pub(crate) fn routes() -> Router<Context> {
-    Router::new().route("/v1/games/{game}/changes", get(watch))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("State").get("/v1/games/{game}/changes", watch, |route| {
+        let from =
+            json!({"type": "string", "enum": ["now", "snapshot", "start"], "default": "now", "example": "snapshot"});
+        let limit = json!({"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT});
+        let wait_ms = json!({"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX, "default": 0});
+        route
+            .named("watchChanges", "Follow state changes")
+            .about(
+                "Returns one page, or server-sent events if `Accept` has `text/event-stream`. Repeat the request with \
+                 the last cursor, on any node, to receive each change exactly once.",
+            )
+            .repeated("player_id", "Selects these players.", SUBSCRIPTION_PLAYERS_MAX, &["ann"])
+            .repeated("family", "Selects these families, which must be tracked.", FAMILIES_MAX, &["wallet"])
+            .query("from", "Without a cursor: the next change, the current cells, or the oldest retained change.", from)
+            .resumable("The cursor of the last page or message, from a request with the same players and families.")
+            .query("limit", "Only for a page: the maximum number of changes.", limit)
+            .query("wait_ms", "Only for a page: how long to wait if there is no change yet.", wait_ms)
+            .streams::<Page>("changes")
+            .streams::<ErrorResponse>("failed")
+            .returns::<Page>("A page, or server-sent events whose `id` is their cursor. `failed` ends them.")
+    })
 }
 
 /// Takes the parameters that streams and pages share.
@@ -87,30 +110,27 @@ fn page_parameters(query: &mut Query) -> Result<(u32, Duration), ApiError> {
     Ok((limit, Duration::from_millis(wait_ms)))
 }
 
-/// The JSON form of consecutive responses.
-#[derive(Default)]
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "ChangePage")]
 struct Page {
-    /// The elements of an array, separated by commas.
-    changes: String,
+    #[schemars(with = "Vec<StateChange>")]
+    changes: Vec<Verbatim<String>>,
     cursor: String,
+    /// All changes from before the request have been returned.
     caught_up: bool,
+    #[serde(skip)]
+    bytes: usize,
 }
 
 impl Page {
     fn add(&mut self, response: WatchResponse) {
         for change in &response.changes {
-            if !self.changes.is_empty() {
-                self.changes.push(',');
-            }
-            self.changes.push_str(&change_json(change, value::encode));
+            let text = change_json(change, lossless::encode);
+            self.bytes += text.len();
+            self.changes.push(Verbatim(text));
         }
         self.cursor = response.cursor;
         self.caught_up = response.caught_up;
-    }
-
-    fn json(&self) -> String {
-        let Self { changes, cursor, caught_up } = self;
-        format!(r#"{{"changes":[{changes}],"cursor":{},"caught_up":{caught_up}}}"#, json::string(cursor))
     }
 }
 
@@ -118,7 +138,7 @@ impl Page {
 async fn collect(mut responses: Responses<WatchResponse>, wait: Duration) -> Result<Page, ApiError> {
     let began = Instant::now();
     let mut page = Page::default();
-    while page.changes.len() < PAGE_BYTES_MAX && (!page.caught_up || page.changes.is_empty()) {
+    while page.bytes < PAGE_BYTES_MAX && (!page.caught_up || page.changes.is_empty()) {
         let deadline = began + if page.caught_up { wait } else { CATCH_UP_TIME_MAX };
         if Instant::now() >= deadline {
             break;
@@ -145,12 +165,9 @@ fn event_stream(responses: Responses<WatchResponse>) -> Response {
             Ok(response) => {
                 let mut page = Page::default();
                 page.add(response);
-                (Event::default().event("changes").id(&page.cursor).data(page.json()), Some(responses))
+                (Event::default().event("changes").id(&page.cursor).data(json::line(&page)), Some(responses))
             }
-            Err(status) => {
-                let data = format!("{{{}}}", ApiError::of_read(status).member());
-                (Event::default().event("failed").data(data), None)
-            }
+            Err(status) => (failure(status), None),
         };
         Some((Ok::<Event, Infallible>(event), responses))
     });
@@ -188,6 +205,6 @@ async fn watch(
     let responses = until_revoked(responses.boxed(), node, client.principal, game).boxed();
     match page {
         None => Ok(event_stream(responses)),
-        Some((_, wait)) => body::respond(&context, collect(responses, wait).await?.json()),
+        Some((_, wait)) => body::respond(&context, json::encode(&collect(responses, wait).await?)),
     }
 }

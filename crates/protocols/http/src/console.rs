@@ -1,21 +1,27 @@
 //! Serves the web console's files, which `console/build` generates. They contain no data, so they need no credentials.
 
 use axum::{
-    Router,
     extract::{Path, rejection::PathRejection},
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
-    routing::get,
 };
 
-use crate::{Context, error::ApiError};
+use crate::{error::ApiError, openapi::Routes};
 
 /// Allows only the node's own script and API. The editor library inserts its styles inline.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
     img-src 'self' data:; connect-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
 
-pub(crate) fn routes() -> Router<Context> {
-    Router::new().route("/", get(page)).route("/console/{file}", get(file))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("Console")
+        .get("/", page, |route| {
+            route.named("readConsole", "Open the web console").public().returns_text(200, "text/html", "Its page.")
+        })
+        .get("/console/{file}", file, |route| {
+            let route = route.named("readConsoleFile", "Read a file of the web console").public();
+            let media_types = ["text/javascript", "text/css", "image/svg+xml"].into_iter();
+            media_types.fold(route, |route, media_type| route.returns_text(200, media_type, "The file."))
+        })
 }
 
 async fn page(request: HeaderMap) -> Response {

@@ -2,63 +2,112 @@
 
 use std::num::NonZeroU64;
 
-use axum::{
-    Router,
-    extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    http::StatusCode,
-    response::Response,
-    routing::get,
-};
-use galoo_node::{
-    DocumentChange, Node, NodeError,
-    access::{Action, AuditEntry, Client},
-};
-use galoo_proto::{document::check_kind, meta::Document};
-use serde::Deserialize;
-use serde_json::value::RawValue;
-use tonic::{Code, Status};
+use galoo_operations::{DeleteDocument, GetDocument, ListDocuments, Operation, PutDocument};
+use galoo_proto::meta::Document;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{json, value::RawValue};
 
 use crate::{
-    Context,
-    access::{Caller, Post, admit_read, authorize, limit_rate},
-    audit::Audited,
+    admin::Admin,
     error::ApiError,
-    json,
-    query::Query,
+    json::{self, AnyObject, Json, Verbatim},
+    openapi::Routes,
+    value::Version,
 };
 
-/// The actions in the audit log.
-const PUT: &str = "put_document";
-const DELETE: &str = "delete_document";
-
-pub(crate) fn routes() -> Router<Context> {
-    Router::new()
-        .route("/v1/games/{game}/documents", get(list_documents))
-        .route("/v1/games/{game}/documents/{document}", get(get_document).put(put_document).delete(delete_document))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("Console")
+        .get("/v1/games/{game}/documents", list, |route| {
+            route
+                .named("listDocuments", "List the dashboards and saved queries")
+                .query("kind", "Lists only the documents of this kind.", json!({"type": "string", "example": "dashboard"}))
+                .returns::<DocumentList>("The documents without their bodies, sorted by id.")
+        })
+        .get("/v1/games/{game}/documents/{document}", get, |route| {
+            route.named("getDocument", "Read a dashboard or a saved query").returns::<StoredDocument>("The document.")
+        })
+        .put("/v1/games/{game}/documents/{document}", put, |route| {
+            route
+                .named("putDocument", "Create or replace a dashboard or a saved query")
+                .about("If the stored document has this kind, title and body, nothing changes. Otherwise another version is a 409.")
+                .accepts::<DocumentRequest<'_>>(&[r#"{"kind": "dashboard", "title": "Launch week", "body": {"tiles": []}}"#])
+                .returns::<DocumentSummary>("The document is stored.")
+                .fails_with(&[409])
+                .writes()
+        })
+        .delete("/v1/games/{game}/documents/{document}", delete, |route| {
+            route
+                .named("deleteDocument", "Delete a dashboard or a saved query")
+                .query("version", "Fails with 409 if the document has another version.", json!({"type": "string"}))
+                .returns::<DeletedDocument>("The game does not have the document.")
+                .fails_with(&[409])
+                .writes()
+        })
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct DocumentJson<'a> {
+struct DocumentRequest<'a> {
+    /// The console uses `dashboard` and `query`. It cannot change.
+    #[schemars(pattern("^[a-z0-9_-]{1,32}$"))]
     kind: String,
+    #[schemars(length(min = 1, max = 200))]
     title: String,
+    /// Up to 64 KiB, which the cluster does not interpret.
     #[serde(borrow)]
+    #[schemars(with = "AnyObject")]
     body: &'a RawValue,
+    /// The version of the document to replace. If it is null or absent, the document must be new.
     version: Option<String>,
 }
 
-/// Returns the members of a document's JSON object, except `body`.
-fn members(document: &Document) -> String {
-    let [id, kind, title, author, updated_by] =
-        [&document.id, &document.kind, &document.title, &document.author, &document.updated_by]
-            .map(|text| json::string(text));
-    let Document { version, created_ms, .. } = document;
-    let updated_ms = document.updated_ms();
-    [
-        format!(r#""id":{id},"kind":{kind},"title":{title},"author":{author},"updated_by":{updated_by}"#),
-        format!(r#""version":"{version}","created_ms":{created_ms},"updated_ms":{updated_ms}"#),
-    ]
-    .join(",")
+#[derive(Serialize, JsonSchema)]
+struct DocumentSummary {
+    id: String,
+    kind: String,
+    title: String,
+    /// The principal that created the document.
+    author: String,
+    /// The principal that made the last change.
+    updated_by: String,
+    version: Version,
+    created_ms: u64,
+    updated_ms: u64,
+}
+
+impl DocumentSummary {
+    fn of(document: &Document) -> Self {
+        Self {
+            id: document.id.clone(),
+            kind: document.kind.clone(),
+            title: document.title.clone(),
+            author: document.author.clone(),
+            updated_by: document.updated_by.clone(),
+            version: Version(document.version),
+            created_ms: document.created_ms,
+            updated_ms: document.updated_ms(),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct StoredDocument {
+    #[serde(flatten)]
+    summary: DocumentSummary,
+    #[schemars(with = "AnyObject")]
+    body: Verbatim<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DocumentList {
+    documents: Vec<DocumentSummary>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DeletedDocument {
+    /// False if the game did not have the document.
+    deleted: bool,
 }
 
 /// Parses the version that a change expects. Returns 0 if the request has none.
@@ -68,122 +117,31 @@ fn expected_version(text: Option<String>) -> Result<u64, ApiError> {
     text.parse::<NonZeroU64>().map(NonZeroU64::get).map_err(invalid)
 }
 
-async fn list_documents(
-    State(context): State<Context>,
-    path: Result<Path<String>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path(game) = path?;
-    admit_read(&context, &caller, &game).await?;
-    let mut query = Query::parse(query.as_deref());
-    let kind = query.take::<String>("kind")?;
-    query.finish()?;
-    kind.as_deref().map_or(Ok(()), check_kind)?;
-
-    let mut documents = context.service.node()?.catalog().documents(&game).await?;
-    documents.retain(|document| kind.as_ref().is_none_or(|kind| document.kind == *kind));
-    let documents = json::array(documents.iter().map(|document| format!("{{{}}}", members(document))));
-    Ok(json::response(format!(r#"{{"documents":{documents}}}"#)))
+async fn list(mut admin: Admin) -> Result<Json<DocumentList>, ApiError> {
+    let request = ListDocuments { game: admin.game.clone(), kind: admin.query.take("kind")? };
+    Ok(Json(DocumentList {
+        documents: admin.run(request).await?.iter().map(|each| DocumentSummary::of(each)).collect(),
+    }))
 }
 
-async fn get_document(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path((game, id)) = path?;
-    admit_read(&context, &caller, &game).await?;
-    Query::parse(query.as_deref()).finish()?;
-    let document = context.service.node()?.catalog().document(&game, &id).await?;
-    let document = document.ok_or_else(|| ApiError::not_found(format!("game {game:?} has no document {id:?}")))?;
-    Ok(json::response(format!(r#"{{{},"body":{}}}"#, members(&document), document.body)))
+async fn get(admin: Admin) -> Result<Json<StoredDocument>, ApiError> {
+    let request = GetDocument { game: admin.game.clone(), id: admin.name.clone() };
+    let document = admin.run(request).await?;
+    Ok(Json(StoredDocument { body: Verbatim(document.body.clone()), summary: DocumentSummary::of(&document) }))
 }
 
-async fn put_document(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let Path((game, id)) = path?;
-    let caller = Caller::of(&request)?;
-    let audited = Audited { context: &context, action: PUT, game: &game };
-    let accepted = Post::accept(&context, &game, Action::Analyze, request).await;
-    let post = audited.admit(&caller, &id, accepted).await?;
-    limit_rate(&context, &post.client, &game, 1)?;
-
-    let DocumentJson { kind, title, body, version } = json::parse(&post.body)?;
-    let version = expected_version(version)?;
-    let updated_by = post.client.principal.to_string();
-    let document =
-        Document { id: id.clone(), kind, title, body: body.get().to_owned(), updated_by, ..Document::default() };
-    let node = context.service.node()?.clone();
-    let client = post.client;
-    let stored = complete(async move {
-        let result = node.catalog().put_document(&game, document, version).await;
-        conclude(&node, &client, PUT, &game, &id, result).await
-    });
-    let stored = stored.await?.unwrap_or_default();
-    Ok(json::response(format!("{{{}}}", members(&stored))))
+async fn put(mut admin: Admin) -> Result<Json<DocumentSummary>, ApiError> {
+    let document = Document { id: admin.name.clone(), ..Document::default() };
+    let mut request = PutDocument { game: admin.game.clone(), document, version: 0 };
+    let bytes = admin.body(request.rule()).await?;
+    let DocumentRequest { kind, title, body, version } = json::parse(&bytes)?;
+    request.document = Document { kind, title, body: body.get().to_owned(), ..request.document };
+    request.version = expected_version(version)?;
+    Ok(Json(DocumentSummary::of(&admin.run(request).await?)))
 }
 
-async fn delete_document(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path((game, id)) = path?;
-    let audited = Audited { context: &context, action: DELETE, game: &game };
-    let authorized = authorize(&context, &caller, &game, Action::Analyze).await;
-    let client = audited.admit(&caller, &id, authorized).await?;
-    limit_rate(&context, &client, &game, 1)?;
-
-    let mut query = Query::parse(query.as_deref());
-    let version = expected_version(query.take::<String>("version")?)?;
-    query.finish()?;
-    let node = context.service.node()?.clone();
-    let deleted = complete(async move {
-        let result = node.catalog().delete_document(&game, &id, version).await;
-        conclude(&node, &client, DELETE, &game, &id, result).await
-    });
-    let deleted = deleted.await?.is_some();
-    Ok(json::response(format!(r#"{{"deleted":{deleted}}}"#)))
-}
-
-/// Runs a change even if its client disconnects, so that no change is missing from the audit log.
-async fn complete(
-    change: impl Future<Output = Result<Option<Document>, ApiError>> + Send + 'static,
-) -> Result<Option<Document>, ApiError> {
-    tokio::spawn(change).await.map_err(|_| ApiError::from(Status::unknown("the node stopped during the request")))?
-}
-
-/// Audits the result of a change, and converts a conflict to its error response.
-async fn conclude(
-    node: &Node,
-    client: &Client,
-    action: &str,
-    game: &str,
-    id: &str,
-    result: Result<DocumentChange, NodeError>,
-) -> Result<Option<Document>, ApiError> {
-    let code = match &result {
-        Ok(DocumentChange::Done(_)) => Code::Ok,
-        Err(NodeError::OutcomeUnknown { .. }) => Code::Unknown,
-        Ok(DocumentChange::Conflict(_)) | Err(_) => Code::Aborted,
-    };
-    node.access().audit(AuditEntry::new(client, action, game, id, code)).await;
-
-    let conflict = |message: String| ApiError::new(StatusCode::CONFLICT, "precondition_failed", message);
-    // Both changes are idempotent, so the client may retry after an unknown outcome.
-    match result.map_err(|error| ApiError::of_write(error, true))? {
-        DocumentChange::Done(document) => Ok(document),
-        DocumentChange::Conflict(None) => Err(conflict(format!("document {id:?} does not exist any more"))),
-        DocumentChange::Conflict(Some(Document { version, updated_by, .. })) => {
-            let message =
-                format!("document {id:?} has the version {version}, which {updated_by} stored; read it again");
-            Err(conflict(message).with("found_version", &format!(r#""{version}""#)))
-        }
-    }
+async fn delete(mut admin: Admin) -> Result<Json<DeletedDocument>, ApiError> {
+    let version = expected_version(admin.query.take("version")?)?;
+    let request = DeleteDocument { game: admin.game.clone(), id: admin.name.clone(), version };
+    Ok(Json(DeletedDocument { deleted: admin.run(request).await? }))
 }

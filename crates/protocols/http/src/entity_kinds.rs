@@ -1,152 +1,94 @@
 //! Declares, lists and drops kinds of entities.
 
-use std::sync::Arc;
-
-use axum::{
-    Router,
-    extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    http::StatusCode,
-    response::Response,
-    routing::{delete, get},
+use galoo_node::NodeError;
+use galoo_operations::{Error, Operation};
+use galoo_proto::{
+    admin::{DeclareEntityKindRequest, DropEntityKindRequest, ListEntityKindsRequest},
+    value::EntityKind,
 };
-use galoo_node::{
-    Node, NodeError,
-    access::{Action, AuditEntry, Client},
-};
-use galoo_proto::value::EntityKind;
-use serde::Deserialize;
-use tonic::{Code, Status};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    Context,
-    access::{Caller, Post, admit_read, authenticate, authorize, limit_rate},
+    admin::Admin,
     error::ApiError,
-    json,
-    query::Query,
+    json::{self, Json},
+    openapi::Routes,
 };
 
-/// The actions in the audit log, which are those of the gRPC methods.
-const DECLARE: &str = "declare_entity_kind";
-const DROP: &str = "drop_entity_kind";
-
-pub(crate) fn routes() -> Router<Context> {
-    Router::new()
-        .route("/v1/games/{game}/entity-kinds", get(list_kinds).post(declare_kind))
-        .route("/v1/games/{game}/entity-kinds/{kind}", delete(drop_kind))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("State")
+        .get("/v1/games/{game}/entity-kinds", list, |route| {
+            route.named("listEntityKinds", "List the kinds of entities").returns::<EntityKinds>("The kinds, sorted by name.")
+        })
+        .post("/v1/games/{game}/entity-kinds", declare, |route| {
+            route
+                .named("declareEntityKind", "Declare that the ids with a prefix are not players")
+                .about("Idempotent. If a kind or a table has the name, or a kind the prefix, the code is `failed_precondition`.")
+                .accepts::<KindJson>(&[r#"{"name": "guilds", "prefix": "guild:"}"#])
+                .returns::<DeclaredEntityKind>("The game has the kind.")
+                .writes()
+        })
+        .delete("/v1/games/{game}/entity-kinds/{kind}", drop_kind, |route| {
+            route
+                .named("dropEntityKind", "Drop a kind of entity")
+                .about("Its rows and events remain, and count as players again. Idempotent. Fails while a view reads its table.")
+                .returns::<DroppedEntityKind>("The game does not have the kind.")
+                .writes()
+        })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "EntityKind")]
 struct KindJson {
+    /// Also the name of the kind's SQL table.
+    #[schemars(pattern("^[a-z][a-z0-9_]{0,62}$"))]
     name: String,
+    /// The start of the kind's ids. The default is the name and a colon.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(pattern("^[A-Za-z][A-Za-z0-9_-]{0,62}:$"), extend("type" = "string"))]
     prefix: Option<String>,
 }
 
-fn members(kind: &EntityKind) -> String {
-    format!(r#""name":{},"prefix":{}"#, json::string(&kind.name), json::string(&kind.prefix))
+#[derive(Serialize, JsonSchema)]
+struct EntityKinds {
+    kinds: Vec<KindJson>,
 }
 
-async fn list_kinds(
-    State(context): State<Context>,
-    path: Result<Path<String>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path(game) = path?;
-    admit_read(&context, &caller, &game).await?;
-    Query::parse(query.as_deref()).finish()?;
-    let kinds = context.service.node()?.catalog().list_entity_kinds(&game).await?;
-    let kinds = json::array(kinds.iter().map(|kind| format!("{{{}}}", members(kind))));
-    Ok(json::response(format!(r#"{{"kinds":{kinds}}}"#)))
-}
-
-async fn declare_kind(
-    State(context): State<Context>,
-    path: Result<Path<String>, PathRejection>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let Path(game) = path?;
-    let caller = Caller::of(&request)?;
-    let post = match Post::accept(&context, &game, Action::Define, request).await {
-        Ok(post) => post,
-        Err(error) => return Err(audit_denial(&context, &caller, DECLARE, &game, error).await),
-    };
-    limit_rate(&context, &post.client, &game, 1)?;
-    let KindJson { name, prefix } = json::parse(&post.body)?;
-
-    let node = context.service.node()?.clone();
-    let audit =
-        Audit { node: node.clone(), client: post.client, action: DECLARE, game: game.clone(), name: name.clone() };
-    let kind = EntityKind { name, prefix: prefix.unwrap_or_default() };
-    let (kind, created) = audit.run(async move { node.catalog().declare_entity_kind(&game, kind).await }).await?;
-    Ok(json::response(format!(r#"{{{},"created":{created}}}"#, members(&kind))))
-}
-
-async fn drop_kind(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path((game, name)) = path?;
-    let client = match authorize(&context, &caller, &game, Action::Define).await {
-        Ok(client) => client,
-        Err(error) => return Err(audit_denial(&context, &caller, DROP, &game, error).await),
-    };
-    limit_rate(&context, &client, &game, 1)?;
-    Query::parse(query.as_deref()).finish()?;
-
-    let node = context.service.node()?.clone();
-    let audit = Audit { node: node.clone(), client, action: DROP, game: game.clone(), name: name.clone() };
-    let dropped = audit.run(async move {
-        match node.catalog().drop_entity_kind(&game, &name).await {
-            Ok(()) => Ok(true),
-            Err(NodeError::ObjectMissing(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
-    });
-    let dropped = dropped.await?;
-    Ok(json::response(format!(r#"{{"dropped":{dropped}}}"#)))
-}
-
-/// The audit entry of a change, without its outcome.
-struct Audit {
-    node: Arc<Node>,
-    client: Client,
-    action: &'static str,
-    game: String,
+#[derive(Serialize, JsonSchema)]
+struct DeclaredEntityKind {
     name: String,
+    prefix: String,
+    /// False if the game had exactly this kind before.
+    created: bool,
 }
 
-impl Audit {
-    /// Runs an idempotent change and records its outcome. Both outlive a disconnected client, so that no change is
-    /// missing from the audit log.
-    async fn run<T: Send + 'static>(
-        self,
-        change: impl Future<Output = Result<T, NodeError>> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        let task = tokio::spawn(async move {
-            let (result, code) = match change.await {
-                Ok(changed) => (Ok(changed), Code::Ok),
-                Err(error) => {
-                    let is_unknown = matches!(error, NodeError::OutcomeUnknown { .. });
-                    (Err(ApiError::of_write(error, true)), if is_unknown { Code::Unknown } else { Code::Aborted })
-                }
-            };
-            self.node.access().audit(AuditEntry::new(&self.client, self.action, &self.game, &self.name, code)).await;
-            result
-        });
-        task.await.map_err(|_| ApiError::from(Status::unavailable("the node is stopping")))?
-    }
+#[derive(Serialize, JsonSchema)]
+struct DroppedEntityKind {
+    /// False if the game had no such kind.
+    dropped: bool,
 }
 
-/// Records `error` in the audit log if it denies the change to a known client, and returns it.
-async fn audit_denial(context: &Context, caller: &Caller, action: &str, game: &str, error: ApiError) -> ApiError {
-    if error.status == StatusCode::FORBIDDEN
-        && let Ok(client) = authenticate(context, &caller.headers, caller.origin).await
-        && let Ok(node) = context.service.node()
-    {
-        node.access().audit(AuditEntry::new(&client, action, game, "", Code::PermissionDenied)).await;
-    }
-    error
+async fn list(admin: Admin) -> Result<Json<EntityKinds>, ApiError> {
+    let request = ListEntityKindsRequest { game: admin.game.clone() };
+    let kinds = admin.run(request).await?.kinds.into_iter();
+    Ok(Json(EntityKinds { kinds: kinds.map(|kind| KindJson { name: kind.name, prefix: Some(kind.prefix) }).collect() }))
+}
+
+async fn declare(mut admin: Admin) -> Result<Json<DeclaredEntityKind>, ApiError> {
+    let mut request = DeclareEntityKindRequest { game: admin.game.clone(), kind: None };
+    let KindJson { name, prefix } = json::parse(&admin.body(request.rule()).await?)?;
+    request.kind = Some(EntityKind { name, prefix: prefix.unwrap_or_default() });
+    let declared = admin.run(request).await?;
+    let EntityKind { name, prefix } = declared.kind.unwrap_or_default();
+    Ok(Json(DeclaredEntityKind { name, prefix, created: declared.created }))
+}
+
+async fn drop_kind(admin: Admin) -> Result<Json<DroppedEntityKind>, ApiError> {
+    let request = DropEntityKindRequest { game: admin.game.clone(), name: admin.name.clone() };
+    let dropped = match admin.run(request).await {
+        Err(Error::Node(NodeError::ObjectMissing(_))) => false,
+        result => result.map(|_| true)?,
+    };
+    Ok(Json(DroppedEntityKind { dropped }))
 }

@@ -8,11 +8,19 @@ use axum::{
 use galoo_node::NodeError;
 use galoo_proto::{
     command::{Rejection, rejection::Reason},
+    meta::Document,
     validate::Invalid,
 };
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
-use crate::{json, value};
+use crate::{
+    json::Json,
+    openapi::error_response,
+    value::{Encoded, Version},
+};
 
 /// Messages are truncated to this length, because they may quote the request.
 const MESSAGE_BYTES_MAX: usize = 2 << 10;
@@ -21,60 +29,174 @@ const RETRY_AFTER_METADATA: &str = "galoo-retry-after-ms";
 /// The delay before a retry if the node states none.
 const RETRY_AFTER_MS_DEFAULT: u64 = 1_000;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+pub(crate) enum ErrorCode {
+    InvalidArgument,
+    OutOfRange,
+    FailedPrecondition,
+    SqlError,
+    Unauthenticated,
+    PermissionDenied,
+    NotFound,
+    MethodNotAllowed,
+    PreconditionFailed,
+    CellConflict,
+    RowTooLarge,
+    InvariantViolated,
+    UniqueViolated,
+    AlreadyExists,
+    AliasRefused,
+    TooLarge,
+    UnsupportedMediaType,
+    IdempotencyKeyConflict,
+    ResourceExhausted,
+    DataLoss,
+    Internal,
+    Unavailable,
+    Aborted,
+    OutcomeUnknown,
+}
+
+/// For each HTTP status: the name of its response in the OpenAPI document, its codes and its meaning.
+#[rustfmt::skip]
+const STATUSES: [(u16, &str, &[ErrorCode], &str); 13] = {
+    use ErrorCode::*;
+    [
+        (400, "BadRequest", &[InvalidArgument, OutOfRange, FailedPrecondition, SqlError],
+            "The request is invalid, or the cluster's state does not allow it."),
+        (401, "Unauthenticated", &[Unauthenticated],
+            "Credentials are required, or a node with certificates finds them wrong."),
+        (403, "PermissionDenied", &[PermissionDenied],
+            "The role is insufficient, a node without certificates finds the credentials wrong, or a request without a \
+             key has a refused `Origin` or `Host`."),
+        (404, "NotFound", &[NotFound], "The game or another named object does not exist."),
+        (405, "MethodNotAllowed", &[MethodNotAllowed], "The path does not accept the method."),
+        (409, "Conflict",
+            &[PreconditionFailed, CellConflict, RowTooLarge, InvariantViolated, UniqueViolated, AlreadyExists, AliasRefused],
+            "The write was rejected and changed nothing. Decide again, with a new idempotency key."),
+        (413, "TooLarge", &[TooLarge], "The body exceeds 8 MiB, or an append exceeds 10,000 events or 4 MiB."),
+        (415, "UnsupportedMediaType", &[UnsupportedMediaType],
+            "The `Content-Type` or the `Content-Encoding` is not supported."),
+        (422, "IdempotencyKeyConflict", &[IdempotencyKeyConflict], "The idempotency key was used for another request."),
+        (429, "ResourceExhausted", &[ResourceExhausted],
+            "The node is overloaded, a rate limit is exceeded, or too many logins have failed. Retry after \
+             `retry_after_ms`."),
+        (500, "Internal", &[DataLoss, Internal], "An internal error or corrupt data. See the node's log."),
+        (503, "Unavailable", &[Unavailable, Aborted], "Nothing was written. Retry, possibly on another node."),
+        (504, "OutcomeUnknown", &[OutcomeUnknown],
+            "The write may have happened. Retry only if `retryable` is true, with the same idempotency key."),
+    ]
+};
+
+/// Returns the error responses of the OpenAPI document, by name.
+pub(crate) fn responses(generator: &mut SchemaGenerator) -> Map<String, Value> {
+    let any = generator.subschema_for::<ErrorResponse>();
+    let describe = |(status, name, codes, meaning): (u16, &str, &[ErrorCode], &str)| {
+        let codes = json!({"properties": {"error": {"properties": {"code": {"enum": codes}}}}});
+        let schema = json!({"title": format!("{name}Response"), "allOf": [any, codes]});
+        (name.to_owned(), error_response(status, meaning, &schema))
+    };
+    STATUSES.into_iter().map(describe).collect()
+}
+
+pub(crate) fn response_name(status: u16) -> &'static str {
+    STATUSES.iter().find(|row| row.0 == status).expect("the status is that of an error").1
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ErrorResponse {
+    pub(crate) error: ApiError,
+}
+
 /// A failed request, or a failed event of a batch.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Error")]
 pub(crate) struct ApiError {
+    #[serde(skip)]
     pub(crate) status: StatusCode,
+    code: ErrorCode,
     pub(crate) message: String,
-    code: &'static str,
+    /// Whether the same request may be sent again.
+    #[serde(rename = "retryable")]
     is_retryable: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_after_ms: Option<u64>,
-    /// Further members of the error object, each with a leading comma.
-    details: String,
+    #[serde(flatten)]
+    pub(crate) details: Box<Details>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+pub(crate) struct Details {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sqlstate: Option<&'static str>,
+    /// The index of the rejected write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    write: Option<u32>,
+    /// The index of the precondition or mutation in that write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<u32>,
+    /// The cell's actual value, or the change of a conserved sum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    found: Option<Encoded>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    found_version: Option<Version>,
+    /// The violated invariant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    invariant: Option<String>,
+    /// The violated unique index.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unique_index: Option<String>,
+    /// Whether the idempotency key was seen before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    duplicate: Option<bool>,
 }
 
 impl ApiError {
-    /// Creates an error, which is retryable if `status` is 429 or 503.
-    pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+    /// Creates an error, which is retryable if its status is 429 or 503.
+    pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        let status = STATUSES.iter().find(|row| row.2.contains(&code)).and_then(|row| StatusCode::from_u16(row.0).ok());
+        let status = status.expect("every code has a status");
         let mut message: String = message.into();
         if message.len() > MESSAGE_BYTES_MAX {
             message = format!("{}…", &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]);
         }
         let retry_after_ms = (status == StatusCode::TOO_MANY_REQUESTS).then_some(RETRY_AFTER_MS_DEFAULT);
         let is_retryable = retry_after_ms.is_some() || status == StatusCode::SERVICE_UNAVAILABLE;
-        Self { status, message, code, is_retryable, retry_after_ms, details: String::new() }
+        Self { status, code, message, is_retryable, retry_after_ms, details: Box::default() }
     }
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "invalid_argument", message)
+        Self::new(ErrorCode::InvalidArgument, message)
     }
 
     pub(crate) fn unauthenticated(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::UNAUTHORIZED, "unauthenticated", message)
+        Self::new(ErrorCode::Unauthenticated, message)
     }
 
     pub(crate) fn denied(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::FORBIDDEN, "permission_denied", message)
+        Self::new(ErrorCode::PermissionDenied, message)
     }
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::NOT_FOUND, "not_found", message)
+        Self::new(ErrorCode::NotFound, message)
     }
 
     pub(crate) fn too_large(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+        Self::new(ErrorCode::TooLarge, message)
     }
 
     pub(crate) fn unsupported_media(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", message)
+        Self::new(ErrorCode::UnsupportedMediaType, message)
     }
 
     pub(crate) fn exhausted(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::TOO_MANY_REQUESTS, "resource_exhausted", message)
+        Self::new(ErrorCode::ResourceExhausted, message)
     }
 
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
+        Self::new(ErrorCode::Unavailable, message)
     }
 
     /// Converts the error of a read. A broken connection to another node makes it retryable, whatever its gRPC code.
@@ -86,14 +208,11 @@ impl ApiError {
 
     /// Converts the error of a write. An unknown outcome is retryable only with an idempotency key.
     pub(crate) fn of_write(error: NodeError, has_idempotency_key: bool) -> Self {
-        let mut error = Self::from(error);
-        error.is_retryable |= has_idempotency_key && error.status == StatusCode::GATEWAY_TIMEOUT;
-        error
+        Self::from(error).retryable_if_unknown(has_idempotency_key)
     }
 
-    /// Adds a member to the error object. `json` is the member's value as JSON text.
-    pub(crate) fn with(mut self, name: &str, json: &str) -> Self {
-        self.details += &format!(r#","{name}":{json}"#);
+    fn retryable_if_unknown(mut self, is_idempotent: bool) -> Self {
+        self.is_retryable |= is_idempotent && self.code == ErrorCode::OutcomeUnknown;
         self
     }
 
@@ -101,48 +220,54 @@ impl ApiError {
     pub(crate) fn at(self, list: &str, index: usize) -> Self {
         Self { message: format!("{list}[{index}]: {}", self.message), ..self }
     }
-
-    /// Returns `"error":{...}`, which is a member of a response or of an event's result.
-    pub(crate) fn member(&self) -> String {
-        let Self { code, is_retryable, details, .. } = self;
-        let message = json::string(&self.message);
-        let delay = self.retry_after_ms.map(|ms| format!(r#","retry_after_ms":{ms}"#)).unwrap_or_default();
-        format!(r#""error":{{"code":"{code}","message":{message},"retryable":{is_retryable}{delay}{details}}}"#)
-    }
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut response = json::response(format!("{{{}}}", self.member()));
-        *response.status_mut() = self.status;
-        if let Some(ms) = self.retry_after_ms {
+        let (status, retry_after_ms) = (self.status, self.retry_after_ms);
+        let mut response = (status, Json(ErrorResponse { error: self })).into_response();
+        if let Some(ms) = retry_after_ms {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1_000)));
         }
         response
     }
 }
 
+impl From<galoo_operations::Error> for ApiError {
+    fn from(error: galoo_operations::Error) -> Self {
+        let galoo_operations::Error::DocumentChanged(found) = error else {
+            // Repeating an operation of this API has no further effect.
+            return Self::from(Status::from(error)).retryable_if_unknown(true);
+        };
+        let Some(found) = found else {
+            return Self::new(ErrorCode::PreconditionFailed, "the document does not exist any more");
+        };
+        let Document { id, version, updated_by, .. } = *found;
+        let message = format!("document {id:?} has the version {version}, which {updated_by} stored; read it again");
+        let details = Box::new(Details { found_version: Some(Version(version)), ..Details::default() });
+        Self { details, ..Self::new(ErrorCode::PreconditionFailed, message) }
+    }
+}
+
 impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
-        let (http, code) = match status.code() {
-            Code::InvalidArgument => (StatusCode::BAD_REQUEST, "invalid_argument"),
-            Code::OutOfRange => (StatusCode::BAD_REQUEST, "out_of_range"),
+        let code = match status.code() {
+            Code::InvalidArgument => ErrorCode::InvalidArgument,
+            Code::OutOfRange => ErrorCode::OutOfRange,
             // `Unimplemented` comes from a node of the previous release.
-            Code::FailedPrecondition | Code::Unimplemented => (StatusCode::BAD_REQUEST, "failed_precondition"),
-            Code::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated"),
-            Code::PermissionDenied => (StatusCode::FORBIDDEN, "permission_denied"),
-            Code::NotFound => (StatusCode::NOT_FOUND, "not_found"),
-            Code::AlreadyExists => (StatusCode::CONFLICT, "already_exists"),
-            Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, "resource_exhausted"),
-            Code::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-            Code::Aborted => (StatusCode::SERVICE_UNAVAILABLE, "aborted"),
-            Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
-                (StatusCode::GATEWAY_TIMEOUT, "outcome_unknown")
-            }
-            Code::DataLoss => (StatusCode::INTERNAL_SERVER_ERROR, "data_loss"),
-            Code::Internal | Code::Ok => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+            Code::FailedPrecondition | Code::Unimplemented => ErrorCode::FailedPrecondition,
+            Code::Unauthenticated => ErrorCode::Unauthenticated,
+            Code::PermissionDenied => ErrorCode::PermissionDenied,
+            Code::NotFound => ErrorCode::NotFound,
+            Code::AlreadyExists => ErrorCode::AlreadyExists,
+            Code::ResourceExhausted => ErrorCode::ResourceExhausted,
+            Code::Unavailable => ErrorCode::Unavailable,
+            Code::Aborted => ErrorCode::Aborted,
+            Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => ErrorCode::OutcomeUnknown,
+            Code::DataLoss => ErrorCode::DataLoss,
+            Code::Internal | Code::Ok => ErrorCode::Internal,
         };
-        let error = Self::new(http, code, status.message());
+        let error = Self::new(code, status.message());
         let stated = status.metadata().get(RETRY_AFTER_METADATA).and_then(|ms| ms.to_str().ok()?.parse::<u64>().ok());
         Self { retry_after_ms: stated.or(error.retry_after_ms), ..error }
     }
@@ -177,33 +302,35 @@ impl From<Rejection> for ApiError {
         let reason = rejection.reason();
         let message = if rejection.detail.is_empty() { reason.as_str_name() } else { rejection.detail.as_str() };
         let code = match reason {
-            Reason::PreconditionFailed => "precondition_failed",
-            Reason::CellConflict => "cell_conflict",
-            Reason::RowTooLarge => "row_too_large",
-            Reason::InvariantViolated => "invariant_violated",
-            Reason::UniqueViolated => "unique_violated",
+            Reason::PreconditionFailed => ErrorCode::PreconditionFailed,
+            Reason::CellConflict => ErrorCode::CellConflict,
+            Reason::RowTooLarge => ErrorCode::RowTooLarge,
+            Reason::InvariantViolated => ErrorCode::InvariantViolated,
+            Reason::UniqueViolated => ErrorCode::UniqueViolated,
             Reason::KeyConflict => {
-                return Self::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_conflict", message);
+                return Self::new(ErrorCode::IdempotencyKeyConflict, message);
             }
             Reason::Reroute | Reason::OutOfOrder => return Self::unavailable(message),
             Reason::EventRejected => return Self::invalid(message),
             Reason::OutcomesFull => return Self::exhausted(message),
             // The other reasons concern producers and rollups, which no HTTP request has.
-            _ => return Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message),
+            _ => return Self::new(ErrorCode::Internal, message),
         };
         let has_index = matches!(reason, Reason::PreconditionFailed | Reason::CellConflict);
         let has_version = reason == Reason::PreconditionFailed || rejection.found_version != 0;
-        let rule = if reason == Reason::UniqueViolated { "unique_index" } else { "invariant" };
-        let details = [
-            ("write", rejection.write.map(|write| write.to_string())),
-            ("index", has_index.then(|| rejection.index.to_string())),
-            ("found", rejection.found.as_ref().map(value::encode)),
-            ("found_version", has_version.then(|| format!(r#""{}""#, rejection.found_version))),
-            (rule, (!rejection.invariant.is_empty()).then(|| json::string(&rejection.invariant))),
-            ("duplicate", Some(rejection.duplicate.to_string())),
-        ];
-        let present = details.into_iter().filter_map(|(name, text)| Some((name, text?)));
-        present.fold(Self::new(StatusCode::CONFLICT, code, message), |error, (name, text)| error.with(name, &text))
+        let rule = Some(rejection.invariant.clone()).filter(|name| !name.is_empty());
+        let (unique_index, invariant) = if reason == Reason::UniqueViolated { (rule, None) } else { (None, rule) };
+        let details = Details {
+            sqlstate: None,
+            write: rejection.write,
+            index: has_index.then_some(rejection.index),
+            found: rejection.found.as_ref().map(Encoded::of),
+            found_version: has_version.then_some(Version(rejection.found_version)),
+            invariant,
+            unique_index,
+            duplicate: Some(rejection.duplicate),
+        };
+        Self { details: Box::new(details), ..Self::new(code, message) }
     }
 }
 
@@ -228,7 +355,7 @@ mod tests {
     #[test]
     fn backpressure_states_its_delay() {
         let error = ApiError::from(NodeError::Busy { retry_after: Duration::from_millis(1_500) });
-        assert!(error.member().ends_with(r#""retryable":true,"retry_after_ms":1500}"#), "{}", error.member());
+        assert!(crate::json::line(&error).ends_with(r#""retryable":true,"retry_after_ms":1500}"#), "{error:?}");
         assert_eq!(error.into_response().headers()[header::RETRY_AFTER], "2");
     }
 }

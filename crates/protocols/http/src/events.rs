@@ -10,11 +10,9 @@ pub(crate) mod sender;
 use std::collections::HashMap;
 
 use axum::{
-    Router,
     extract::{Path, Request, State, rejection::PathRejection},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::post,
 };
 use galoo_node::{
     NodeError,
@@ -28,28 +26,82 @@ use galoo_proto::{
     validate,
     value::Event,
 };
+use schemars::{JsonSchema, Schema};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::{
     Context,
     access::{Post, limit_player, limit_rate},
     error::ApiError,
-    json,
+    json::Json,
+    openapi::{Routes, Union},
     route::RouteHeader,
 };
 
 /// Returns the route that stores events.
-pub(crate) fn append_routes() -> Router<Context> {
-    Router::new().route("/v1/games/{game}/events", post(append))
+pub(crate) fn append_routes() -> Routes {
+    Routes::tagged("Events").post("/v1/games/{game}/events", append, |route| {
+        let sent_at = "The client's clock when it sent this attempt. If it is wrong by more than a minute, the node shifts \
+            the event times by the difference.";
+        route
+            .named("appendEvents", "Store events")
+            .about(
+                "An invalid event fails alone, unless the body is a single event object. If a result is `retryable`, \
+                 resend the same body with the same idempotency key. NDJSON has one event per line. The ingest listener \
+                 also serves this route, and requires a key.",
+            )
+            .idempotency_key()
+            .header("Galoo-Sent-At-Ms", sent_at, json!({"type": "integer", "format": "int64"}))
+            .accepts::<parse::Parsed>(&[
+                r#"{"player_id": "ann", "event_type": "login", "properties": {"level": 3}}"#,
+                r#"[{"player_id": 42, "event_type": "login", "event_time_ms": 1767225600000, "event_id": "login-42-1"}]"#,
+                r#"{"events": [{"player_id": "ann", "event_type": "login"}]}"#,
+            ])
+            .accepts_text("application/x-ndjson", "{\"player_id\":\"bob\",\"event_type\":\"login\"}\n")
+            .returns::<AppendResponse>("The result of each event. Check `failed`.")
+            .writes()
+    })
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct AppendResponse {
+    /// Events that were stored now or earlier.
+    stored: usize,
+    failed: usize,
+    /// Whether the idempotency key was seen before.
+    duplicate: bool,
+    /// One result per event, in order.
+    results: Vec<AppendResult>,
+}
+
+/// The result of one event.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(transform = result_forms)]
+struct AppendResult {
+    #[schemars(extend("enum" = ["ok", "error"]))]
+    status: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    notice: Option<Box<EventNotice>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Box<ApiError>>,
+}
+
+fn result_forms(schema: &mut Schema) {
+    let union = Union::of(schema, "status").or("AcceptedEvent", &["ok"], &[], &["notice"]);
+    union.or("FailedEvent", &["error"], &["error"], &[]).discriminate();
+}
+
+/// Present if the game's ingest policy has flagged the event. A quarantined or dropped event does not count as `stored`.
+#[derive(Debug, Serialize, JsonSchema)]
+struct EventNotice {
+    #[schemars(extend("enum" = ["warned", "quarantined", "dropped"]))]
+    action: String,
+    message: String,
 }
 
 /// For each event of a request, its player's token or the reason that it is invalid.
 type Slots = Vec<Result<Token, ApiError>>;
-
-/// The result of a stored event whose time is 0, which some generated clients send for an unset time.
-const ZERO_TIME_RESULT: &str = concat!(
-    r#"{"status":"ok","notice":{"action":"warned","message":"#,
-    r#""event_time_ms is 0, which is in 1970; omit it or send null to use the node's clock"}}"#,
-);
 
 async fn append(
     State(context): State<Context>,
@@ -84,7 +136,6 @@ async fn append(
     let route = RouteHeader::of(&context, &game, player);
     limit_player(&context, &post.client, &game, player)?;
     limit_rate(&context, &post.client, &game, events.len())?;
-    let zero_times = zero_time_positions(&events);
     let (events, mut slots) = separate(events, false);
     let mut parts = store(events).await;
     if matches!(parts, Err(NodeError::Invalid(_))) && !is_single {
@@ -94,13 +145,7 @@ async fn append(
         parts = store(events).await;
     }
     let parts = parts.map_err(|error| ApiError::of_write(error, key.is_some()))?;
-    Ok((route, json::response(report(&slots, &zero_times, parts, key.is_some(), is_single)?)).into_response())
-}
-
-/// Returns the positions of the events whose time is 0, in ascending order.
-fn zero_time_positions(parsed: &[Result<Event, ApiError>]) -> Vec<usize> {
-    let has_zero_time = parsed.iter().map(|event| event.as_ref().is_ok_and(|event| event.event_time_ms == 0));
-    has_zero_time.enumerate().filter(|(_, is_zero)| *is_zero).map(|(position, _)| position).collect()
+    Ok((route, Json(report(&slots, parts, key.is_some(), is_single)?)).into_response())
 }
 
 /// Returns the events to store and the slots of all events. With `validates`, invalid events are left out.
@@ -120,15 +165,12 @@ fn separate(parsed: Vec<Result<Event, ApiError>>, validates: bool) -> (Vec<Event
 }
 
 /// Builds the response from the results of the shards, or returns the error of the whole request.
-///
-/// The events at the ascending positions `zero_times` get a warning, unless they have an error or a policy's notice.
 fn report(
     slots: &[Result<Token, ApiError>],
-    zero_times: &[usize],
     parts: Vec<PartResult>,
     has_key: bool,
     is_single: bool,
-) -> Result<String, ApiError> {
+) -> Result<AppendResponse, ApiError> {
     let (part_count, mut is_duplicate) = (parts.len(), false);
     let mut failures: Vec<(TokenRange, ApiError)> = Vec::new();
     let mut notices = HashMap::new();
@@ -146,39 +188,32 @@ fn report(
     {
         return Err(error.clone());
     }
-    let (mut results, mut failed) = (String::with_capacity(16 * slots.len()), 0);
+    let (mut results, mut failed) = (Vec::with_capacity(slots.len()), 0);
     // A notice has an event's index among those that reached the node.
     let mut indexes = 0u32..;
     let mut withheld = 0;
-    for (position, slot) in slots.iter().enumerate() {
+    for slot in slots {
         let notice = slot.as_ref().ok().and_then(|_| notices.get(&indexes.next()?));
         let rejected = notice.filter(|notice| notice.status() == Status::Rejected);
         let rejected = rejected.map(|notice| ApiError::invalid(notice.message.as_str()));
-        if !results.is_empty() {
-            results.push(',');
-        }
         let error = match slot {
             Ok(token) => failures.iter().find(|(range, _)| range.contains(*token)).map(|(_, error)| error),
             Err(error) => Some(error),
         };
-        match (error.or(rejected.as_ref()), notice) {
-            (None, None) if zero_times.binary_search(&position).is_ok() => results.push_str(ZERO_TIME_RESULT),
-            (None, None) => results.push_str(r#"{"status":"ok"}"#),
-            // The status stays `ok`, because clients resend or report events with any other.
-            (None, Some(notice)) => {
-                withheld += usize::from(notice.status() != Status::Warned);
-                let action = notice.status().as_str_name().to_ascii_lowercase();
-                let message = json::string(&notice.message);
-                results += &format!(r#"{{"status":"ok","notice":{{"action":"{action}","message":{message}}}}}"#);
-            }
-            (Some(error), _) => {
-                failed += 1;
-                results += &format!(r#"{{"status":"error",{}}}"#, error.member());
-            }
+        if let Some(error) = error.cloned().or(rejected) {
+            failed += 1;
+            results.push(AppendResult { status: "error", notice: None, error: Some(Box::new(error)) });
+            continue;
         }
+        // With a notice, the status stays `ok`, because clients resend or report events with any other.
+        withheld += usize::from(notice.is_some_and(|notice| notice.status() != Status::Warned));
+        let notice = notice.map(|notice| {
+            let action = notice.status().as_str_name().to_ascii_lowercase();
+            Box::new(EventNotice { action, message: notice.message.clone() })
+        });
+        results.push(AppendResult { status: "ok", notice, error: None });
     }
-    let stored = slots.len() - failed - withheld;
-    Ok(format!(r#"{{"stored":{stored},"failed":{failed},"duplicate":{is_duplicate},"results":[{results}]}}"#))
+    Ok(AppendResponse { stored: slots.len() - failed - withheld, failed, duplicate: is_duplicate, results })
 }
 
 /// Ranks the errors that can stand for a whole batch; others have rank 0. An unknown outcome ranks highest, because
@@ -196,23 +231,21 @@ fn precedence(error: &ApiError) -> u8 {
 #[cfg(test)]
 mod tests {
     use galoo_proto::{ShardId, command::Appended};
-    use serde_json::Value;
 
     use super::*;
 
     /// Reports on three events: one in each of two shards, and an invalid one between them.
-    fn reported(results: [Result<Appended, NodeError>; 2]) -> Result<String, ApiError> {
+    fn reported(results: [Result<Appended, NodeError>; 2]) -> Result<AppendResponse, ApiError> {
         let part = |(range, result): (TokenRange, Result<Appended, NodeError>)| {
             PartResult::new(ShardId(1), range, 1, result.map(Ok))
         };
         let parts = TokenRange::cut(2).into_iter().zip(results).map(part).collect();
-        report(&[Ok(Token(u64::MAX)), Err(ApiError::invalid("no")), Ok(Token(0))], &[], parts, true, false)
+        report(&[Ok(Token(u64::MAX)), Err(ApiError::invalid("no")), Ok(Token(0))], parts, true, false)
     }
 
     #[test]
     fn each_event_has_the_result_of_its_shard() {
-        let text = reported([Ok(Appended::default()), Err(NodeError::Stopping)]).unwrap();
-        let response: Value = serde_json::from_str(&text).unwrap();
+        let response = json!(reported([Ok(Appended::default()), Err(NodeError::Stopping)]).unwrap());
         let codes = [0, 1, 2].map(|index| response["results"][index]["error"]["code"].as_str());
         assert_eq!(codes, [Some("unavailable"), Some("invalid_argument"), None]);
         assert_eq!((response["stored"].as_u64(), response["failed"].as_u64()), (Some(1), Some(2)));

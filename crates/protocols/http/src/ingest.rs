@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
-use axum::{middleware, routing::get};
+use axum::middleware;
 use futures::future::BoxFuture;
 use galoo_node::{NodeHandle, transport::listener::Listener};
 
-use crate::{Context, Shared, aliases, aws, changes, events, player_tokens::require_token, serve_routes, state};
+use crate::{
+    Context, Shared, aliases, aws, changes, events, liveness, player_tokens::require_token, serve_routes, state,
+};
 
 /// Serves the ingest routes until `stopped` resolves.
 pub fn serve_ingest(
@@ -17,8 +19,8 @@ pub fn serve_ingest(
     listener: Listener,
     stopped: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, std::io::Result<()>> {
-    let routes = events::append_routes().merge(aws::event_routes()).route("/healthz", get(|| async { "ok\n" }));
-    let for_tokens = state::routes().merge(aliases::routes()).merge(changes::routes());
+    let routes = events::append_routes().merge(aws::event_routes()).merge(liveness()).into_router();
+    let for_tokens = state::routes().merge(aliases::routes()).merge(changes::routes()).into_router();
     let routes = routes.merge(for_tokens.route_layer(middleware::from_fn(require_token)));
     serve_routes(routes, Context(Arc::new(Shared::for_ingest(node_handle))), listener, stopped)
 }

@@ -1,14 +1,15 @@
-//! Parses JSON requests strictly and in bounded memory, and assembles responses from JSON text.
+//! Parses JSON requests strictly and in bounded memory, and encodes responses.
 
-use std::{fmt, marker::PhantomData};
+use std::{borrow::Cow, fmt, io, marker::PhantomData};
 
 use axum::{
     http::{HeaderValue, header},
-    response::Response,
+    response::{IntoResponse, Response},
 };
-use galoo_proto::validate::Invalid;
+use galoo_proto::{limits::PLAYER_ID_BYTES_MAX, validate::Invalid};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{
-    Deserialize, Deserializer,
+    Deserialize, Deserializer, Serialize, Serializer,
     de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor, value::MapAccessDeserializer},
 };
 
@@ -92,6 +93,20 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MA
     }
 }
 
+impl<T: JsonSchema, const MAX: usize> JsonSchema for List<T, MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("{MAX}_{}", T::schema_name()).into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        json_schema!({"type": ["array", "null"], "items": generator.subschema_for::<T>(), "maxItems": MAX})
+    }
+}
+
 struct ListVisitor<T, const MAX: usize>(PhantomData<T>);
 
 impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for ListVisitor<T, MAX> {
@@ -130,6 +145,13 @@ impl<'de> Deserialize<'de> for PlayerId {
     }
 }
 
+named_schema!(PlayerId, "PlayerId", |_generator| json_schema!({
+    "description": "An integer stands for its digits.",
+    "type": ["string", "integer"],
+    "minLength": 1,
+    "maxLength": PLAYER_ID_BYTES_MAX,
+}));
+
 struct PlayerIdVisitor;
 
 impl Visitor<'_> for PlayerIdVisitor {
@@ -152,19 +174,47 @@ impl Visitor<'_> for PlayerIdVisitor {
     }
 }
 
-/// Returns `text` as a JSON string.
-pub(crate) fn string(text: &str) -> String {
-    serde_json::to_string(text).expect("a string always serializes")
+/// The schema of any JSON object.
+pub(crate) type AnyObject = serde_json::Map<String, serde_json::Value>;
+
+/// Valid JSON text, which [`encode`] copies into a response without parsing it.
+#[derive(Clone, Debug)]
+pub(crate) struct Verbatim<T>(pub(crate) T);
+
+impl<T: AsRef<str>> Serialize for Verbatim<T> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(self.0.as_ref().as_bytes())
+    }
 }
 
-/// Joins JSON texts into an array.
-pub(crate) fn array(elements: impl IntoIterator<Item = String>) -> String {
-    format!("[{}]", elements.into_iter().collect::<Vec<_>>().join(","))
+/// Writes the bytes of a [`Verbatim`] as they are. No other part of a response is serialized as bytes.
+struct Formatter;
+
+impl serde_json::ser::Formatter for Formatter {
+    fn write_byte_array<W: io::Write + ?Sized>(&mut self, writer: &mut W, bytes: &[u8]) -> io::Result<()> {
+        writer.write_all(bytes)
+    }
 }
 
-/// Returns a number as JSON text, or `null`.
-pub(crate) fn nullable(number: Option<impl ToString>) -> String {
-    number.map_or_else(|| "null".to_owned(), |number| number.to_string())
+/// Encodes a response.
+pub(crate) fn encode(response: &impl Serialize) -> Vec<u8> {
+    let mut serializer = serde_json::Serializer::with_formatter(Vec::with_capacity(512), Formatter);
+    response.serialize(&mut serializer).expect("a response has only string keys");
+    serializer.into_inner()
+}
+
+/// Encodes the data of a server-sent event on one line. In JSON, a line break is only whitespace.
+pub(crate) fn line(message: &impl Serialize) -> String {
+    String::from_utf8(encode(message)).expect("JSON is UTF-8").replace(['\n', '\r'], " ")
+}
+
+/// A 200 response that is small, or reports a change, so that it does not count towards the response budget.
+pub(crate) struct Json<T>(pub(crate) T);
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        response(encode(&self.0))
+    }
 }
 
 /// Returns a 200 response with JSON text.

@@ -1,13 +1,14 @@
 //! The HTTP server: the JSON data API under `/v1`, Prometheus metrics at `/metrics`, liveness at `/healthz`, readiness
 //! at `/readyz`, and live rollups for web pages. `docs/reference/http.md` is the reference of the data API.
 //!
-//! A handler checks access, parses its request, calls the node's [`Service`] and encodes the result. Event properties
-//! and JSON cells pass through as text, so no number is ever rounded.
+//! A data handler checks access, parses its request, calls the node's [`Service`] and encodes the result. Event
+//! properties and JSON cells pass through as text, so no number is ever rounded.
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | `connections`, `cors` | connection limits and request metrics; cross-origin headers |
-//! | `access`, `audit`, `monitoring` | credentials, roles, rate limits, origin checks; the audit log; the metrics |
+//! | `openapi` | the declaration of a route, and the document that describes all routes |
+//! | `access`, `admin`, `monitoring` | credentials, roles and origin checks; the table of operations; the metrics |
 //! | `player_tokens` | issuing and revoking player tokens; authenticating game clients |
 //! | `body`, `query` | bodies and their limits; query strings |
 //! | `json`, `value`, `error` | JSON parsing and output; cell values; the error response |
@@ -20,9 +21,24 @@
 //! | `console`, `rpc` | the web console's files; gRPC-Web through [`RpcRunner`] |
 //! | `ingest`, `aws` | the listener for game clients; the AWS Game Analytics Pipeline's routes and the Kinesis API |
 
+/// Implements `JsonSchema` for a type whose schema has a name but cannot be derived.
+macro_rules! named_schema {
+    ($type:ty, $name:literal, |$generator:ident| $schema:expr) => {
+        impl schemars::JsonSchema for $type {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                $name.into()
+            }
+
+            fn json_schema($generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                $schema
+            }
+        }
+    };
+}
+
 mod access;
+mod admin;
 mod aliases;
-mod audit;
 mod aws;
 mod body;
 mod changes;
@@ -38,6 +54,7 @@ mod ingest;
 mod json;
 mod leaderboards;
 mod monitoring;
+mod openapi;
 mod player_tokens;
 mod property_indexes;
 mod query;
@@ -51,19 +68,26 @@ mod stream;
 mod table_metrics;
 mod value;
 
-use std::{ops::Deref, sync::Arc};
+use std::{
+    ops::Deref,
+    sync::{Arc, OnceLock},
+};
 
 use axum::{
     Router,
     extract::State,
     http::{HeaderValue, Method, StatusCode, Uri, header::AUTHORIZATION},
     response::Response,
-    routing::get,
 };
 use futures::future::BoxFuture;
 use galoo_node::{NodeHandle, access::Security, service::Service, transport::listener::Listener};
 
-use self::{access::Caller, body::Budget, error::ApiError};
+use self::{
+    access::Caller,
+    body::Budget,
+    error::{ApiError, ErrorCode},
+    openapi::{Document, Routes},
+};
 pub use self::{
     aws::kinesis::fuzz_kinesis,
     ingest::serve_ingest,
@@ -144,12 +168,22 @@ pub fn serve(
         Err(error) => return Box::pin(std::future::ready(Err(error))),
     };
     let context = Context(Arc::new(Shared { is_loopback, ..Shared::new(node_handle, allow_origin) }));
-    let routes = Router::new()
-        .route("/healthz", get(|| async { "ok\n" }))
-        .route("/readyz", get(ready))
-        .route("/safe-to-stop", get(safe_to_stop))
-        .route("/games/{game}/rollups/{table}/live", get(rollups::live))
-        .route("/v1/openapi.json", get(openapi))
+    let routes = liveness()
+        .get("/readyz", ready, |route| {
+            route
+                .named("checkReadiness", "Check readiness")
+                .public()
+                .returns_text(200, "text/plain", "The node is ready.")
+                .returns_text(503, "text/plain", "One `reason: message` line per problem.")
+        })
+        .get("/safe-to-stop", safe_to_stop, |route| {
+            route
+                .named("checkSafeToStop", "Check whether the node may stop")
+                .public()
+                .returns_text(200, "text/plain", "Every shard keeps a majority of working replicas without this node.")
+                .returns_text(503, "text/plain", "One line per reason why the node must not stop.")
+        })
+        .merge(rollups::routes())
         .merge(monitoring::routes(metrics))
         .merge(events::append_routes())
         .merge(scan::routes())
@@ -168,7 +202,30 @@ pub fn serve(
         .merge(rpc::routes(rpc))
         .merge(console::routes())
         .merge(aws::routes(&context));
-    serve_routes(routes, context, listener, stopped)
+    // The document also describes its own route.
+    let document = Arc::new(OnceLock::new());
+    let handler = {
+        let document = document.clone();
+        move |context, caller| openapi(context, caller, document)
+    };
+    let routes = routes.get("/v1/openapi.json", handler, |route| {
+        let route = route.named("readOpenApi", "Read this document").returns::<json::AnyObject>("The document.");
+        route.fails_with(&[401, 403, 429, 503])
+    });
+    document.get_or_init(|| routes.document());
+    serve_routes(routes.into_router(), context, listener, stopped)
+}
+
+fn liveness() -> Routes {
+    Routes::tagged("Monitoring").get(
+        "/healthz",
+        async || "ok\n",
+        |route| {
+            let route =
+                route.named("checkLiveness", "Check liveness").about("The ingest listener also serves this route.");
+            route.public().returns_text(200, "text/plain", "The process is running.")
+        },
+    )
 }
 
 /// Serves `routes` with CORS, connection accounting and JSON errors for unknown paths and methods.
@@ -194,11 +251,15 @@ fn is_live_rollup(path: &str) -> bool {
     path.starts_with("/games/")
 }
 
-async fn openapi(State(context): State<Context>, caller: Caller) -> Result<Response, ApiError> {
+async fn openapi(
+    State(context): State<Context>,
+    caller: Caller,
+    document: Arc<OnceLock<Document>>,
+) -> Result<Response, ApiError> {
     if context.checks_public_route(&caller) {
         access::authenticate(&context, &caller.headers, caller.origin).await?;
     }
-    Ok(json::response(include_str!("../openapi.json")))
+    Ok(json::response(document.get().map(|text| String::clone(text)).unwrap_or_default()))
 }
 
 async fn unknown_path(uri: Uri) -> ApiError {
@@ -206,11 +267,7 @@ async fn unknown_path(uri: Uri) -> ApiError {
 }
 
 async fn unknown_method(method: Method, uri: Uri) -> ApiError {
-    ApiError::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        "method_not_allowed",
-        format!("{} does not accept {method}", uri.path()),
-    )
+    ApiError::new(ErrorCode::MethodNotAllowed, format!("{} does not accept {method}", uri.path()))
 }
 
 /// Responds with 200 if the node is ready, and otherwise with 503 and one `reason: message` line per problem.

@@ -16,23 +16,23 @@ use std::{
 };
 
 use axum::{
-    Extension, Router,
+    Extension,
     extract::State,
     http::{HeaderValue, header::AUTHORIZATION},
-    routing::get,
 };
 use galoo_node::{
     ApiKeyScope, Node,
     access::{Action, Credentials, Permission, Principal},
 };
+use galoo_proto::topic::SYSTEM_GAME;
 use tokio::time::{Instant, timeout};
 
 use crate::{
     Context,
     access::{Caller, authenticate},
     error::ApiError,
+    openapi::Routes,
 };
-use galoo_proto::topic::SYSTEM_GAME;
 
 /// Returns the process's metrics in the Prometheus text format.
 type RenderMetrics = fn() -> String;
@@ -125,8 +125,18 @@ async fn confirm(context: &Context, caller: &Caller) -> Result<Principal, ApiErr
     Ok(client.principal)
 }
 
-pub(crate) fn routes(metrics: RenderMetrics) -> Router<Context> {
-    Router::new().route("/metrics", get(render)).layer(Extension((metrics, Arc::new(Scrapers::default()))))
+pub(crate) fn routes(metrics: RenderMetrics) -> Routes {
+    let routes = Routes::tagged("Monitoring").get("/metrics", render, |route| {
+        route
+            .named("readMetrics", "Read the metrics")
+            .about(
+                "In secure mode, any user and any key except an ingest key may read the metrics. Without the monitor or \
+                 operator role, a client sees a pseudonym for each game or topic on which it has no role.",
+            )
+            .returns_text(200, "text/plain", "Prometheus's text format.")
+            .fails_with(&[401, 403, 429, 503])
+    });
+    routes.map(|router| router.layer(Extension((metrics, Arc::new(Scrapers::default())))))
 }
 
 async fn render(

@@ -3,29 +3,51 @@
 //! A token is accepted only in the `Authorization` header, because URLs end up in logs and histories.
 
 use axum::{
-    Router,
-    extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    http::{HeaderMap, HeaderValue, header::CACHE_CONTROL},
+    extract::Request,
+    http::{HeaderMap, header::CACHE_CONTROL},
     middleware::Next,
     response::{IntoResponse, Response},
-    routing::post,
 };
-use galoo_node::access::{Action, AuditEntry, Client, DataRequest};
-use galoo_proto::access::{IssuePlayerTokenRequest, RevokePlayerTokensRequest, TOKEN_FAMILIES_MAX, is_player_token};
-use serde::Deserialize;
-use tonic::{Code, Status};
+use galoo_node::access::{Action, Client, DataRequest};
+use galoo_operations::Operation;
+use galoo_proto::access::{
+    IssuePlayerTokenRequest, RevokePlayerTokensRequest, TOKEN_FAMILIES_MAX, TOKEN_RATE_MAX, TOKEN_TTL_MS_MAX,
+    is_player_token,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     Context, PROTOCOL,
-    access::{Authorization, Caller, Post, authorize, limit_rate},
+    access::{Authorization, Caller, authorize},
+    admin::Admin,
     body,
     error::ApiError,
-    json::{self, List, PlayerId},
-    query::Query,
+    json::{self, AnyObject, Json, List, PlayerId},
+    openapi::Routes,
 };
 
-pub(crate) fn routes() -> Router<Context> {
-    Router::new().route("/v1/games/{game}/players/{player}/tokens", post(issue).delete(revoke))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("Player tokens")
+        .post("/v1/games/{game}/players/{player}/tokens", issue, |route| {
+            route
+                .named("issuePlayerToken", "Issue a token for a game client")
+                .about(
+                    "With the token, a client appends the player's events and uses the chosen families of the player's \
+                     row. Needs an API key with the backend role. Safe to repeat.",
+                )
+                .accepts::<PlayerTokenRequest>(&[r#"{"read_families": ["wallet"], "write_families": ["save"],
+                    "anonymous_id": "device-3f9a6c1e5b7d48a0b2c4e6f81a3c5e79", "ttl_ms": 900000}"#])
+                .returns::<PlayerTokenResponse>("The token.")
+                .writes()
+        })
+        .delete("/v1/games/{game}/players/{player}/tokens", revoke, |route| {
+            route
+                .named("revokePlayerTokens", "End the tokens that a player has now")
+                .about("Takes effect on every node within five seconds. Tokens that are issued later are valid.")
+                .returns::<AnyObject>("The tokens are revoked.")
+                .writes()
+        })
 }
 
 fn presented_token(headers: &HeaderMap) -> Option<&str> {
@@ -48,7 +70,7 @@ pub(crate) async fn authorize_role_or_token(
     Ok(Box::pin(node.access().authenticate_player(PROTOCOL, caller.origin, token)).await?)
 }
 
-/// Checks `request` against the scope and the rate limit of a player token, if any. Call it before [`limit_rate`].
+/// Checks `request` against the scope and the rate limit of a player token, if any. Call it before `limit_rate`.
 pub(crate) fn check_token(context: &Context, client: &Client, request: &impl DataRequest) -> Result<(), ApiError> {
     if client.principal.player_token().is_some() {
         context.service.node()?.access().check_token_request(&client.principal, request)?;
@@ -66,70 +88,53 @@ pub(crate) async fn require_token(request: Request, next: Next) -> Response {
     ApiError::not_found(message).into_response()
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct IssueJson {
+struct PlayerTokenRequest {
+    /// The client may read and watch these. The limit applies to both lists together.
     #[serde(default)]
     read_families: List<String, TOKEN_FAMILIES_MAX>,
+    /// The client may write, read and watch these.
     #[serde(default)]
     write_families: List<String, TOKEN_FAMILIES_MAX>,
     anonymous_id: Option<PlayerId>,
+    /// 0 or absent means one hour.
+    #[schemars(range(max = TOKEN_TTL_MS_MAX))]
     ttl_ms: Option<u64>,
+    /// The player's rate limit on each node. 0 or absent means 100.
+    #[schemars(range(max = TOKEN_RATE_MAX))]
     operations_per_second: Option<u64>,
 }
 
-async fn issue(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let Path((game, player_id)) = path?;
-    let post = Post::accept(&context, &game, Action::Write, request).await?;
-    limit_rate(&context, &post.client, &game, 1)?;
-    let given: IssueJson = json::parse(&post.body)?;
+#[derive(Serialize, JsonSchema)]
+struct PlayerTokenResponse {
+    /// The client sends it as `Authorization: Bearer TOKEN`.
+    token: String,
+    expires_ms: u64,
+    /// Null if the request had none, or if that id cannot become an alias of the player.
+    anonymous_id: Option<String>,
+}
+
+async fn issue(mut admin: Admin) -> Result<Response, ApiError> {
+    let request =
+        IssuePlayerTokenRequest { game: admin.game.clone(), player_id: admin.name.clone(), ..Default::default() };
+    let given: PlayerTokenRequest = json::parse(&admin.body(request.rule()).await?)?;
     let request = IssuePlayerTokenRequest {
-        game,
-        player_id,
         read_families: given.read_families.into_vec("read_families")?,
         write_families: given.write_families.into_vec("write_families")?,
         anonymous_id: given.anonymous_id.map(|id| id.0).unwrap_or_default(),
         ttl_ms: given.ttl_ms.unwrap_or_default(),
         operations_per_second: given.operations_per_second.unwrap_or_default(),
+        ..request
     };
-
-    let issued = context.service.node()?.access().issue_player_token(&post.client, request).await;
-    // The request is safe to repeat, so an unknown outcome is retryable.
-    let issued = issued.map_err(|error| ApiError::of_write(error, true))?;
-    let token = json::string(&issued.token);
-    let expires_ms = issued.expires_ms;
-    let anonymous_id = json::nullable((!issued.anonymous_id.is_empty()).then(|| json::string(&issued.anonymous_id)));
-    let text = format!(r#"{{"token":{token},"expires_ms":{expires_ms},"anonymous_id":{anonymous_id}}}"#);
-    let mut response = json::response(text);
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    let issued = admin.run(request).await?;
+    let anonymous_id = Some(issued.anonymous_id).filter(|id| !id.is_empty());
+    let response = PlayerTokenResponse { token: issued.token, expires_ms: issued.expires_ms, anonymous_id };
+    Ok(([(CACHE_CONTROL, "no-store")], Json(response)).into_response())
 }
 
-async fn revoke(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path((game, player_id)) = path?;
-    let client = authorize(&context, &caller, &game, Action::Write).await?;
-    Query::parse(query.as_deref()).finish()?;
-    limit_rate(&context, &client, &game, 1)?;
-
-    let node = context.service.node()?.clone();
-    // The task outlives a disconnected client, so that no revocation is missing from the audit log.
-    let task = tokio::spawn(async move {
-        let detail = AuditEntry::player(&player_id);
-        let request = RevokePlayerTokensRequest { game: game.clone(), player_id, all: false };
-        let revoked = node.catalog().revoke_player_tokens(request).await.map_err(Status::from);
-        let code = revoked.as_ref().map_or_else(Status::code, |()| Code::Ok);
-        node.access().audit(AuditEntry::new(&client, "revoke_player_tokens", &game, &detail, code)).await;
-        revoked
-    });
-    task.await.unwrap_or_else(|_| Err(Status::unknown("the node stopped during the request")))?;
-    Ok(json::response("{}"))
+async fn revoke(admin: Admin) -> Result<Json<AnyObject>, ApiError> {
+    let request = RevokePlayerTokensRequest { game: admin.game.clone(), player_id: admin.name.clone(), all: false };
+    admin.run(request).await?;
+    Ok(Json(AnyObject::new()))
 }

@@ -1,96 +1,75 @@
 //! Creates, drops and lists indexes on event properties.
 
-use axum::{
-    Router,
-    extract::{Path, RawQuery, State, rejection::PathRejection},
-    http::{Method, StatusCode},
-    response::Response,
-    routing::{get, put},
-};
-use galoo_node::access::{Action, AuditEntry};
-use galoo_proto::admin::{PropertyIndexStatus, SetPropertyIndexRequest, SetPropertyIndexResponse};
-use tonic::Code;
+use axum::http::Method;
+use galoo_proto::admin::{ListPropertyIndexesRequest, PropertyIndexStatus, SetPropertyIndexRequest};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use crate::{
-    Context,
-    access::{Caller, admit_read, authenticate, authorize, limit_rate},
-    error::ApiError,
-    json,
-    query::Query,
-};
+use crate::{admin::Admin, error::ApiError, json::Json, openapi::Routes};
 
-pub(crate) fn routes() -> Router<Context> {
-    Router::new()
-        .route("/v1/games/{game}/properties/indexes", get(list))
-        .route("/v1/games/{game}/properties/{property}/index", put(change).delete(change))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("Events")
+        .get("/v1/games/{game}/properties/indexes", list, |route| {
+            route
+                .named("listPropertyIndexes", "List the indexes on event properties")
+                .returns::<PropertyIndexes>("The indexes with their state, sorted by property.")
+        })
+        .put("/v1/games/{game}/properties/{property}/index", change, |route| {
+            route
+                .named("createPropertyIndex", "Index an event property")
+                .about(
+                    "Scans with `eq` or `in` on the property, and SQL, then read only the matching events. The existing \
+                     events are indexed in the background. Idempotent.",
+                )
+                .returns::<PropertyIndexChange>("The index exists.")
+                .writes()
+        })
+        .delete("/v1/games/{game}/properties/{property}/index", change, |route| {
+            route
+                .named("dropPropertyIndex", "Drop the index on an event property")
+                .about("The events are unchanged. Idempotent.")
+                .returns::<PropertyIndexChange>("The property has no index.")
+                .writes()
+        })
 }
 
-fn index_json(index: &PropertyIndexStatus) -> String {
-    let PropertyIndexStatus { property, ready, segments, segments_indexed, bytes } = index;
-    let property = json::string(property);
-    let progress = format!(r#""segments":{segments},"segments_indexed":{segments_indexed}"#);
-    format!(r#"{{"property":{property},"ready":{ready},{progress},"bytes":{bytes}}}"#)
+/// Each replica builds its own index. The numbers are sums over the reachable replicas.
+#[derive(Serialize, JsonSchema)]
+struct PropertyIndex {
+    property: String,
+    /// Every segment is indexed. Results are the same before that.
+    ready: bool,
+    segments: u64,
+    segments_indexed: u64,
+    /// The size of the index files.
+    bytes: u64,
 }
 
-async fn list(
-    State(context): State<Context>,
-    path: Result<Path<String>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path(game) = path?;
-    admit_read(&context, &caller, &game).await?;
-    Query::parse(query.as_deref()).finish()?;
-    let indexes = context.service.node()?.catalog().property_indexes(&game).await?;
-    Ok(json::response(format!(r#"{{"indexes":{}}}"#, json::array(indexes.iter().map(index_json)))))
+impl From<PropertyIndexStatus> for PropertyIndex {
+    fn from(PropertyIndexStatus { property, ready, segments, segments_indexed, bytes }: PropertyIndexStatus) -> Self {
+        Self { property, ready, segments, segments_indexed, bytes }
+    }
 }
 
-/// Creates an index for `PUT` and drops it for `DELETE`. Both are audited like the gRPC method.
-async fn change(
-    State(context): State<Context>,
-    method: Method,
-    path: Result<Path<(String, String)>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path((game, property)) = path?;
-    let request = SetPropertyIndexRequest { game, property, drop: method == Method::DELETE };
-    // The audit log needs the client even if it lacks the permission.
-    let client = authenticate(&context, &caller.headers, caller.origin).await?;
-
-    // The task outlives a disconnected client, so that no change is missing from the audit log.
-    let task = tokio::spawn(async move {
-        let result = apply(&context, &caller, query.as_deref(), &request).await;
-        if context.security().certificates().is_some()
-            && let Ok(node) = context.service.node()
-        {
-            let code = match result.as_ref().err().map(|error| error.status) {
-                None => Code::Ok,
-                Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Code::PermissionDenied,
-                Some(StatusCode::GATEWAY_TIMEOUT) => Code::Unknown,
-                Some(_) => Code::Aborted,
-            };
-            let detail = format!("{}: {}", request.property, if request.drop { "drop" } else { "create" });
-            node.access().audit(AuditEntry::new(&client, "set_property_index", &request.game, &detail, code)).await;
-        }
-        result
-    });
-    let stopping = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", "the node is stopping");
-    let SetPropertyIndexResponse { changed, index } = task.await.map_err(stopping)??;
-    let index = json::nullable(index.as_ref().map(index_json));
-    Ok(json::response(format!(r#"{{"changed":{changed},"index":{index}}}"#)))
+#[derive(Serialize, JsonSchema)]
+struct PropertyIndexes {
+    indexes: Vec<PropertyIndex>,
 }
 
-async fn apply(
-    context: &Context,
-    caller: &Caller,
-    query: Option<&str>,
-    request: &SetPropertyIndexRequest,
-) -> Result<SetPropertyIndexResponse, ApiError> {
-    let client = authorize(context, caller, &request.game, Action::Define).await?;
-    limit_rate(context, &client, &request.game, 1)?;
-    Query::parse(query).finish()?;
-    let response = context.service.node()?.catalog().change_property_index(request).await;
-    // The request is idempotent, so an unknown outcome is retryable.
-    response.map_err(|error| ApiError::of_write(error, true))
+#[derive(Serialize, JsonSchema)]
+struct PropertyIndexChange {
+    /// False if the index already existed, or was already absent.
+    changed: bool,
+    index: Option<PropertyIndex>,
+}
+
+async fn list(admin: Admin) -> Result<Json<PropertyIndexes>, ApiError> {
+    let request = ListPropertyIndexesRequest { game: admin.game.clone() };
+    Ok(Json(PropertyIndexes { indexes: admin.run(request).await?.indexes.into_iter().map(Into::into).collect() }))
+}
+
+async fn change(method: Method, admin: Admin) -> Result<Json<PropertyIndexChange>, ApiError> {
+    let (game, property) = (admin.game.clone(), admin.name.clone());
+    let response = admin.run(SetPropertyIndexRequest { game, property, drop: method == Method::DELETE }).await?;
+    Ok(Json(PropertyIndexChange { changed: response.changed, index: response.index.map(Into::into) }))
 }

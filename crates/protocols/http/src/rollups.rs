@@ -17,6 +17,8 @@ use galoo_proto::{
     data::{RollupBucket, WatchRollupRequest},
     json::bucket_json,
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -24,7 +26,29 @@ use crate::{
     Context,
     access::{Caller, admit_read, until_revoked},
     connections::Client,
+    json,
+    openapi::{Routes, foreign::BucketMessage},
 };
+
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("Monitoring").get("/games/{game}/rollups/{table}/live", live, |route| {
+        route
+            .named("watchRollup", "Follow a rollup: one server-sent event for each changed bucket")
+            .query("from_ms", "The start time.", json!({"type": "integer", "format": "int64", "example": 0}))
+            .streams::<BucketMessage>("bucket")
+            .streams::<RollupFailedMessage>("failed")
+            .returns_text(400, "text/plain", "The request is invalid.")
+            .returns_text(404, "text/plain", "The game or the rollup does not exist.")
+            .returns_text(500, "text/plain", "An internal error.")
+            .returns_text(503, "text/plain", "The node is unavailable or at a limit.")
+            .fails_with(&[401, 403, 429])
+    })
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RollupFailedMessage {
+    message: String,
+}
 
 /// Maps a gRPC error to an HTTP status code and response body.
 fn refusal(status: &Status) -> (StatusCode, String) {
@@ -38,7 +62,7 @@ fn refusal(status: &Status) -> (StatusCode, String) {
 }
 
 /// Streams a rollup's buckets, starting at the optional `?from_ms=` timestamp.
-pub(crate) async fn live(
+async fn live(
     State(context): State<Context>,
     ConnectInfo(client): ConnectInfo<Client>,
     Path((game, table)): Path<(String, String)>,
@@ -91,6 +115,8 @@ async fn subscribe(
 fn event(bucket: Result<RollupBucket, NodeError>) -> Event {
     match bucket {
         Ok(RollupBucket { bucket_ms, rows }) => Event::default().event("bucket").data(bucket_json(bucket_ms, &rows)),
-        Err(error) => Event::default().event("failed").data(json!({"message": error.to_string()}).to_string()),
+        Err(error) => {
+            Event::default().event("failed").data(json::line(&RollupFailedMessage { message: error.to_string() }))
+        }
     }
 }

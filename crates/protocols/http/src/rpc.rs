@@ -5,12 +5,11 @@
 use std::sync::Arc;
 
 use axum::{
-    Extension, Router,
+    Extension,
     body::Body,
     extract::{Request, State},
     http::{HeaderValue, header::CONTENT_TYPE},
     response::Response,
-    routing::post,
 };
 use futures::future::BoxFuture;
 use galoo_node::access::{Client, Origin};
@@ -21,6 +20,7 @@ use crate::{
     access::{Caller, authenticate},
     body,
     error::ApiError,
+    openapi::Routes,
     sql::log_in,
 };
 
@@ -30,8 +30,15 @@ pub type RpcRunner =
 
 const MEDIA_TYPE: &str = "application/grpc-web+proto";
 
-pub(crate) fn routes(runner: RpcRunner) -> Router<Context> {
-    Router::new().route("/v1/rpc/{service}/{method}", post(call)).layer(Extension(runner))
+pub(crate) fn routes(runner: RpcRunner) -> Routes {
+    let routes = Routes::tagged("Console").post("/v1/rpc/{service}/{method}", call, |route| {
+        route
+            .named("callGrpcWeb", "Call a gRPC method with gRPC-Web")
+            .about("The binary form, `application/grpc-web+proto`, is also accepted.")
+            .accepts_text("application/grpc-web-text", "AAAAAAA=")
+            .returns_text(200, MEDIA_TYPE, "The call's messages and its gRPC status, which may be a failure.")
+    });
+    routes.map(|router| router.layer(Extension(runner)))
 }
 
 async fn admit(context: &Context, caller: &Caller) -> Result<Client, ApiError> {

@@ -1,10 +1,8 @@
 //! Scans of a game's or a player's events. Each request returns one page and the cursor of the next.
 
 use axum::{
-    Router,
     extract::{Path, RawQuery, Request, State, rejection::PathRejection},
     response::Response,
-    routing::{get, post},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures::StreamExt;
@@ -18,65 +16,102 @@ use galoo_proto::{
         EventFilter, Projection, PropertyCondition, ScanGameRequest, ScanPlayerRequest, Values,
         property_condition::Test,
     },
-    limits::{CONDITION_VALUES_MAX, CONDITIONS_MAX, EVENT_PROPERTIES_MAX},
+    limits::{CONDITION_VALUES_MAX, CONDITIONS_MAX, EVENT_PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX},
+    validate::event_bytes,
     value::{Event, StoredEvent},
 };
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use schemars::{JsonSchema, Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::{
     Context,
     access::{Caller, Post, admit_player_read, admit_read, limit_rate},
     body,
     error::ApiError,
-    json::{self, List, PlayerId},
+    json::{self, AnyObject, List, PlayerId, Verbatim},
+    openapi::{Operation, Routes, Union},
     query::Query,
-    value::{self, UNIT},
+    value::{Given, UNIT},
 };
 
 /// Events per response if the request sets no limit.
 const LIMIT_DEFAULT: u64 = 1_000;
 /// Maximum events per response.
 const LIMIT_MAX: u64 = 10_000;
-/// A response ends early, with a cursor, after the node's page that reaches this size.
+/// A response ends early, with a cursor, after the node's page with which its events reach this size.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Maximum event types in the body of a scan.
 const EVENT_TYPES_MAX: usize = 10_000;
 
-pub(crate) fn routes() -> Router<Context> {
-    Router::new()
-        .route("/v1/games/{game}/events", get(game_events))
-        .route("/v1/games/{game}/players/{player}/events", get(player_events))
-        .route("/v1/games/{game}/scan", post(scan))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("Events")
+        .get("/v1/games/{game}/events", game_events, |route| describe(route.named("listEvents", "Scan a game's events")))
+        .get("/v1/games/{game}/players/{player}/events", player_events, |route| {
+            describe(route.named("listPlayerEvents", "Scan a player's events"))
+        })
+        .post("/v1/games/{game}/scan", scan, |route| {
+            route
+                .named("scanEvents", "Scan events with conditions")
+                .accepts::<ScanJson<'_>>(&[
+                    r#"{"event_types": ["login"], "properties": ["level"], "where": [
+                        {"property": "level", "op": "ge", "value": 3}, {"property": "level", "op": "in", "value": [3, 4]},
+                        {"property": "banned", "op": "absent"}]}"#,
+                    r#"{"player_id": "ann", "newest_first": true, "limit": 1}"#,
+                ])
+                .returns::<EventPage<'_>>("One page of events.")
+        })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+/// Adds the parameters that [`Scan::of_query`] takes, and the response.
+fn describe(route: Operation) -> Operation {
+    let types = json!({"type": "array", "items": {"type": "string"}, "example": ["login", "gift"]});
+    route
+        .query_like::<ScanJson<'_>>(&["from_ms", "to_ms", "limit", "cursor", "newest_first"])
+        .query("type", "Selects these event types. May be repeated.", types)
+        .returns::<EventPage<'_>>("One page of events.")
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "ScanRequest")]
 struct ScanJson<'a> {
+    /// Scans one player, by event time. A game is scanned shard by shard.
     player_id: Option<PlayerId>,
+    /// The earliest event time, inclusive.
     from_ms: Option<i64>,
+    /// The latest event time, exclusive.
     to_ms: Option<i64>,
     #[serde(default)]
     event_types: List<String, EVENT_TYPES_MAX>,
+    /// Conditions that must all hold.
     #[serde(default, borrow, rename = "where")]
     conditions: List<ConditionJson<'a>, CONDITIONS_MAX>,
+    /// The properties to return. The default is all.
     properties: Option<List<String, EVENT_PROPERTIES_MAX>>,
+    /// Maximum events in the response.
+    #[schemars(range(min = 1, max = LIMIT_MAX), extend("default" = LIMIT_DEFAULT))]
     limit: Option<u64>,
+    /// Continues after an earlier response.
     cursor: Option<String>,
+    /// Reverses the order.
     newest_first: Option<bool>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+/// A test of an event's property.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "Condition")]
+#[schemars(transform = condition_forms)]
 struct ConditionJson<'a> {
+    #[schemars(length(min = 1, max = PROPERTY_NAME_BYTES_MAX))]
     property: String,
     op: Comparison,
     #[serde(default, borrow, deserialize_with = "json::present")]
-    value: Option<&'a RawValue>,
+    value: Option<Given<'a>>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 enum Comparison {
     Eq,
     Ne,
@@ -89,9 +124,18 @@ enum Comparison {
     Absent,
 }
 
+fn condition_forms(schema: &mut Schema) {
+    Union::of(schema, "op")
+        .or("ComparisonCondition", &["eq", "ne", "lt", "le", "gt", "ge"], &["property", "value"], &[])
+        .or("InCondition", &["in"], &["property", "value"], &[])
+        .with_value(json!({"type": "array", "items": {}, "maxItems": CONDITION_VALUES_MAX}))
+        .or("PresenceCondition", &["exists", "absent"], &["property"], &[])
+        .finish();
+}
+
 fn condition(ConditionJson { property, op, value: given }: ConditionJson<'_>) -> Result<PropertyCondition, ApiError> {
     let raw = || given.ok_or_else(|| ApiError::invalid("value is missing"));
-    let operand = || raw().and_then(value::decode);
+    let operand = || raw().and_then(Given::decode);
     let test = match op {
         Comparison::Eq => Test::Equals(operand()?),
         Comparison::Ne => Test::NotEquals(operand()?),
@@ -100,10 +144,10 @@ fn condition(ConditionJson { property, op, value: given }: ConditionJson<'_>) ->
         Comparison::Gt => Test::Greater(operand()?),
         Comparison::Ge => Test::AtLeast(operand()?),
         Comparison::In => {
-            let values: List<&RawValue, CONDITION_VALUES_MAX> = serde_json::from_str(raw()?.get())?;
-            Test::AnyOf(Values { values: values.convert("value", value::decode)? })
+            let values: List<Given<'_>, CONDITION_VALUES_MAX> = serde_json::from_str(raw()?.0.get())?;
+            Test::AnyOf(Values { values: values.convert("value", Given::decode)? })
         }
-        Comparison::Exists | Comparison::Absent if given.is_some_and(|raw| raw.get() != "null") => {
+        Comparison::Exists | Comparison::Absent if given.is_some_and(|raw| !raw.is_null()) => {
             return Err(ApiError::invalid("exists and absent take no value"));
         }
         Comparison::Exists => Test::Exists(UNIT),
@@ -185,34 +229,59 @@ impl Scan {
     }
 }
 
+#[derive(Serialize, JsonSchema)]
+struct EventPage<'a> {
+    events: Vec<StoredJson<'a>>,
+    /// Repeat the request with this cursor until it is null. A page may be shorter than `limit`.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StoredEvent")]
+pub(crate) struct StoredJson<'a> {
+    player_id: &'a str,
+    event_type: &'a str,
+    event_time_ms: i64,
+    #[schemars(with = "AnyObject")]
+    properties: Verbatim<&'a str>,
+    shard: u64,
+    /// The event's position in its shard.
+    seq: u64,
+    ingest_time_ms: u64,
+}
+
+impl<'a> StoredJson<'a> {
+    pub(crate) fn all(events: &'a [StoredEvent]) -> Vec<Self> {
+        let encode = |stored: &'a StoredEvent| {
+            let Event { player_id, event_time_ms, event_type, properties, .. } = stored.event.as_ref()?;
+            Some(Self {
+                player_id,
+                event_type,
+                event_time_ms: *event_time_ms,
+                properties: Verbatim(if properties.is_empty() { "{}" } else { properties }),
+                shard: stored.shard,
+                seq: stored.seq,
+                ingest_time_ms: Hlc(stored.ingest_hlc).millis(),
+            })
+        };
+        events.iter().filter_map(encode).collect()
+    }
+}
+
 /// Joins the node's pages into one response.
-async fn collect(mut pages: Pages) -> Result<String, ApiError> {
-    let (mut events, mut cursor) = (String::new(), None);
-    while events.len() < RESPONSE_BYTES_MAX {
+async fn collect(mut pages: Pages) -> Result<Vec<u8>, ApiError> {
+    let (mut events, mut bytes, mut cursor) = (Vec::new(), 0, None);
+    while bytes < RESPONSE_BYTES_MAX {
         let Some(page) = pages.next().await else { break };
         let page = page.map_err(ApiError::of_read)?;
-        write_events(&mut events, &page.events);
+        bytes += page.events.iter().filter_map(|stored| stored.event.as_ref()).map(event_bytes).sum::<usize>();
+        events.extend(page.events);
         cursor = Some(page.cursor);
     }
     // Only an empty cursor from the node marks the end, so a broken scan cannot pass for a complete one.
     let cursor = cursor.ok_or_else(|| ApiError::unavailable("the scan was interrupted"))?;
-    let cursor = if cursor.is_empty() { "null".to_owned() } else { json::string(&URL_SAFE_NO_PAD.encode(cursor)) };
-    Ok(format!(r#"{{"events":[{events}],"cursor":{cursor}}}"#))
-}
-
-/// Appends events to `out`, which holds the comma-separated elements of an array.
-pub(crate) fn write_events(out: &mut String, events: &[StoredEvent]) {
-    for StoredEvent { event, seq, ingest_hlc, shard } in events {
-        let Some(Event { player_id, event_time_ms, event_type, properties, .. }) = event else { continue };
-        if !out.is_empty() {
-            out.push(',');
-        }
-        let (player_id, event_type) = (json::string(player_id), json::string(event_type));
-        *out += &format!(r#"{{"player_id":{player_id},"event_type":{event_type},"event_time_ms":{event_time_ms}"#);
-        out.push_str(r#","properties":"#);
-        out.push_str(if properties.is_empty() { "{}" } else { properties.as_str() });
-        *out += &format!(r#","shard":{shard},"seq":{seq},"ingest_time_ms":{}}}"#, Hlc(*ingest_hlc).millis());
-    }
+    let cursor = (!cursor.is_empty()).then(|| URL_SAFE_NO_PAD.encode(cursor));
+    Ok(json::encode(&EventPage { events: StoredJson::all(&events), cursor }))
 }
 
 async fn game_events(

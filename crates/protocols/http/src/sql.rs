@@ -3,28 +3,28 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use axum::{
-    Extension, Router,
+    Extension,
     extract::{ConnectInfo, Path, Request, State, rejection::PathRejection},
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, header},
     response::Response,
-    routing::post,
 };
 use futures::future::BoxFuture;
 use galoo_node::{
     Node,
     access::{Action, Client, Credentials, Permission, Principal},
 };
-use galoo_proto::value::Value;
+use galoo_proto::{limits::STALENESS_MS_MAX, value::Value};
+use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::{
     Context,
     access::Post,
     body, connections,
-    error::ApiError,
+    error::{ApiError, ErrorCode},
     json::{self, List},
-    value,
+    openapi::{Routes, foreign::SqlResponse},
+    value::Given,
 };
 
 /// Maximum parameters of a statement, as in the Postgres protocol.
@@ -75,34 +75,55 @@ impl From<SqlFailure> for ApiError {
             "28000" => Self::unauthenticated(message),
             "28P01" | "42501" => Self::denied(message),
             "3D000" => Self::not_found(message),
-            "42P17" => Self::new(StatusCode::CONFLICT, "already_exists", message),
+            "42P17" => Self::new(ErrorCode::AlreadyExists, message),
             "53100" | "53300" => Self::exhausted(message),
             "53400" if retry_after_ms.is_some() => Self::exhausted(message),
             "57P01" | "57P03" => Self::unavailable(message),
-            "40001" => Self::new(StatusCode::SERVICE_UNAVAILABLE, "aborted", message),
-            "40003" => Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", message),
-            "XX000" => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message),
-            "XX001" => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "data_loss", message),
-            _ => Self::new(StatusCode::BAD_REQUEST, "sql_error", message),
+            "40001" => Self::new(ErrorCode::Aborted, message),
+            "40003" => Self::new(ErrorCode::OutcomeUnknown, message),
+            "XX000" => Self::new(ErrorCode::Internal, message),
+            "XX001" => Self::new(ErrorCode::DataLoss, message),
+            _ => Self::new(ErrorCode::SqlError, message),
         };
         error.retry_after_ms = retry_after_ms.or(error.retry_after_ms);
-        error.with("sqlstate", &json::string(sqlstate))
+        error.details.sqlstate = Some(sqlstate);
+        error
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "SqlRequest")]
 struct SqlJson<'a> {
+    /// One statement.
     query: String,
+    /// The values of `$1`, `$2` and so on.
     #[serde(default, borrow)]
-    parameters: List<&'a RawValue, PARAMETERS_MAX>,
+    parameters: List<Given<'a>, PARAMETERS_MAX>,
+    /// A query may read a snapshot of up to this age. With 0, it reads a new one. Writes ignore it.
+    #[schemars(range(max = STALENESS_MS_MAX), extend("default" = 0))]
     max_staleness_ms: Option<u64>,
+    /// The statement was stored before cluster version 5, and reads `event_time` and `ingest_time` as `timestamp` in UTC.
     #[serde(default)]
     plain_times: bool,
 }
 
-pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Router<Context> {
-    Router::new().route("/v1/games/{game}/sql", post(run)).layer(Extension(runner))
+pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Routes {
+    let routes = Routes::tagged("SQL").post("/v1/games/{game}/sql", run, |route| {
+        route
+            .named("runSql", "Run one SQL statement")
+            .about(
+                "A statement can write, but this route refuses `Idempotency-Key`. After a 504 or a lost connection, check \
+                 whether the write happened before you repeat it. Once a user exists, the route needs Basic credentials \
+                 or a key whose role permits the statement. A result over 64 MiB is a 400.",
+            )
+            .accepts::<SqlJson<'_>>(&[
+                r#"{"query": "SELECT count(*) AS n FROM events WHERE event_type = $1", "parameters": ["login"]}"#,
+                r#"{"query": "SELECT count(*) AS n FROM events", "max_staleness_ms": 5000}"#,
+            ])
+            .returns::<SqlResponse>("The result, which is never truncated. A write returns no columns.")
+            .writes()
+    });
+    routes.map(|router| router.layer(Extension(runner)))
 }
 
 /// Applies the login rule of the Postgres protocol: once a user exists, SQL needs credentials. The other routes need
@@ -142,7 +163,7 @@ async fn run(
     }
     node.access().authorize(&client.principal, Permission::Game(&game, Action::Describe)).await?;
     let SqlJson { query, parameters, max_staleness_ms, plain_times: has_plain_times } = json::parse(&post.body)?;
-    let parameters = parameters.convert("parameters", value::decode)?;
+    let parameters = parameters.convert("parameters", Given::decode)?;
     let max_staleness_ms = max_staleness_ms.unwrap_or(0);
     // SQL sees only the games that this node already knows, and the game may have just been created on another.
     node.dispatcher().game(&game).await?;

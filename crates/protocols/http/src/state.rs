@@ -1,13 +1,12 @@
 //! Player state: reads, mutations and transactions. A mutation is a transaction with one write.
 
+mod cells;
 mod omit;
 mod writes;
 
 use axum::{
-    Router,
     extract::{Path, RawQuery, Request, State, rejection::PathRejection},
     response::{IntoResponse, Response},
-    routing::{get, post},
 };
 use galoo_node::{
     access::{Action, Client, DataRequest, only_player},
@@ -17,50 +16,133 @@ use galoo_proto::{
     command::Rejection,
     data::{GetManyRequest, GetRequest, PlayerCells, QualifierRange, TransactRequest, Transacted, Values},
     limits::PLAYERS_READ_MAX,
-    value::{Cell, Value, mutation::Change},
+    value::{Value, mutation::Change},
 };
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use self::omit::Omit;
+pub(crate) use self::cells::CellJson;
+use self::{cells::Player, omit::Omit};
 use crate::{
     Context,
     access::{Caller, Post, limit_player, limit_rate},
     body,
     error::ApiError,
-    json::{self, List, PlayerId},
+    json::{self, Json, List, PlayerId},
+    openapi::{Operation, Routes},
     player_tokens::{authorize_role_or_token, check_token},
     query::Query,
     route::RouteHeader,
-    value,
+    value::{self, Encoded, Version},
 };
 
-pub(crate) fn routes() -> Router<Context> {
-    Router::new()
-        .route("/v1/games/{game}/players/{player}", get(read_one))
-        .route("/v1/games/{game}/read", post(read_many))
-        .route("/v1/games/{game}/players/{player}/mutate", post(mutate))
-        .route("/v1/games/{game}/transactions", post(transact))
+pub(crate) fn routes() -> Routes {
+    Routes::tagged("State")
+        .get("/v1/games/{game}/players/{player}", read_one, |route| {
+            let selection =
+                ["family", "qualifier", "prefix", "from", "to", "limit", "reverse", "cursor", "with_row_version"];
+            omitting(route.named("readPlayer", "Read one player").query_like::<ReadJson>(&selection))
+                .query_like::<ReadJson>(&["as_of_ms", "versions"])
+                .returns::<Player<'_>>("The player. An unknown player has no cells.")
+        })
+        .post("/v1/games/{game}/read", read_many, |route| {
+            omitting(route.named("readPlayers", "Read several players at one instant"))
+                .accepts::<ReadJson>(&[
+                    r#"{"player_ids": ["ann", "bob", 42]}"#,
+                    r#"{"player_ids": ["ann"], "limit": 1, "reverse": true, "with_row_version": true}"#,
+                    r#"{"player_ids": ["ann"], "family": "wallet", "qualifier": "gold", "versions": 2}"#,
+                ])
+                .returns::<ReadResponse<'_>>("The players.")
+        })
+        .post("/v1/games/{game}/players/{player}/mutate", mutate, |route| {
+            omitting(route.named("mutatePlayer", "Change one player").about("A transaction with one write."))
+                .idempotency_key()
+                .accepts::<writes::MutateJson<'_>>(&writes::MUTATION_EXAMPLES)
+                .returns::<MutateResponse>("The write is committed.")
+                .fails_with(&[409])
+                .writes()
+        })
+        .post("/v1/games/{game}/transactions", transact, |route| {
+            omitting(route.named("transact", "Change several players, all or nothing"))
+                .about("All preconditions see the state before the transaction, and the mutations apply in order.")
+                .idempotency_key()
+                .accepts::<writes::TransactionJson<'_>>(&[writes::TRANSACTION_EXAMPLE])
+                .returns::<TransactionResponse>("The transaction is committed.")
+                .fails_with(&[409])
+                .writes()
+        })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+fn omitting(route: Operation) -> Operation {
+    let description = "A comma-separated list of copies that the response leaves out: `state` or `cells` is then empty, \
+        and with `put-values` the value of each put is null.";
+    route.header("Galoo-Omit", description, json!({"type": "string"}))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "ReadRequest")]
 struct ReadJson {
     #[serde(default)]
+    #[schemars(!default, length(min = 1))]
     player_ids: List<PlayerId, PLAYERS_READ_MAX>,
+    /// Reads only this family.
     family: Option<String>,
+    /// Reads only this cell of `family`.
     qualifier: Option<String>,
+    /// Reads the qualifiers of `family` with this prefix. Excludes `qualifier`.
     prefix: Option<String>,
+    /// Reads the qualifiers of `family` from this one on.
     from: Option<String>,
+    /// Reads the qualifiers of `family` before this one.
     to: Option<String>,
+    /// Reads the state at this time.
     #[serde(default, deserialize_with = "value::integer")]
     as_of_ms: Option<u64>,
+    /// Versions per cell, newest first. The default is 1.
     #[serde(default, deserialize_with = "value::integer")]
     versions: Option<u32>,
+    /// Reads a page of at most this many cells per player.
     #[serde(default, deserialize_with = "value::integer")]
+    #[schemars(range(min = 1))]
     limit: Option<u32>,
+    /// Reads the cells in descending order.
     reverse: Option<bool>,
+    /// Continues after an earlier page. Only for one player.
     cursor: Option<String>,
+    /// Returns the row's version with any selection. Excludes `as_of_ms`.
     with_row_version: Option<bool>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ReadResponse<'a> {
+    /// In the order of the request.
+    players: Vec<Player<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MutateResponse {
+    version: Version,
+    /// The cell's value after each mutation.
+    values: Vec<Encoded>,
+    /// Whether the idempotency key was seen before.
+    duplicate: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TransactionResponse {
+    version: Version,
+    /// One result per write.
+    results: Vec<WriteResult>,
+    /// Whether the idempotency key was seen before.
+    duplicate: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct WriteResult {
+    player_id: String,
+    /// The cell's value after each mutation.
+    values: Vec<Encoded>,
 }
 
 impl ReadJson {
@@ -132,8 +214,8 @@ async fn read_one(
     let omit = Omit::parse(&caller.headers)?;
     let route = RouteHeader::of(&context, &game, Some(&player));
     let players = read(&context, &client, given.selection(game)?, vec![player]).await?;
-    let mut text = String::new();
-    players.iter().for_each(|player| push_player(&mut text, player, omit, given.limit.is_some()));
+    let player = players.first().expect("a read has a result for each player");
+    let text = json::encode(&Player::new(player, &CellJson::all(&player.cells), omit, given.limit.is_some()));
     Ok((route, body::respond(&context, text)?).into_response())
 }
 
@@ -152,61 +234,10 @@ async fn read_many(
     let player = only_player(player_ids.iter().map(String::as_str));
     let route = RouteHeader::of(&context, &of_each.game, player);
     let players = read(&context, &post.client, of_each, player_ids).await?;
-    let mut text = String::from(r#"{"players":["#);
-    push_separated(&mut text, &players, |text, player| push_player(text, player, omit, has_limit));
-    text.push_str("]}");
+    let cells: Vec<_> = players.iter().map(|player| CellJson::all(&player.cells)).collect();
+    let players = players.iter().zip(&cells).map(|(player, cells)| Player::new(player, cells, omit, has_limit));
+    let text = json::encode(&ReadResponse { players: players.collect() });
     Ok((route, body::respond(&context, text)?).into_response())
-}
-
-/// Appends each item with `push`, and a comma between them.
-pub(crate) fn push_separated<T>(text: &mut String, items: impl IntoIterator<Item = T>, push: impl Fn(&mut String, T)) {
-    for (index, item) in items.into_iter().enumerate() {
-        if index > 0 {
-            text.push(',');
-        }
-        push(text, item);
-    }
-}
-
-/// Encodes a cell, whose value has the JSON text `value`.
-pub(crate) fn push_cell(text: &mut String, cell: &Cell, value: &str) {
-    text.extend([r#"{"family":"#, &json::string(&cell.family), r#","qualifier":"#, &json::string(&cell.qualifier)]);
-    text.extend([r#","value":"#, value, r#","version":""#, &cell.version.to_string()]);
-    text.extend([r#"","expires_ms":"#, &json::nullable((cell.expires_ms != 0).then_some(cell.expires_ms)), "}"]);
-}
-
-/// Encodes a player. The cells are sorted by family and qualifier, and a cell's newest version comes first.
-///
-/// Only the response to a read with a limit has a cursor.
-fn push_player(text: &mut String, player: &PlayerCells, omit: Omit, has_limit: bool) {
-    // Both `state` and `cells` have the values, and escaping them is most of the work.
-    let cells: Vec<_> = player.cells.iter().map(|cell| (cell, value::encode_field(cell.value.as_ref()))).collect();
-    let copies = usize::from(!omit.state) + usize::from(!omit.cells);
-    text.reserve(128 + cells.iter().map(|(_, value)| copies * value.len() + 160).sum::<usize>());
-    let in_state = if omit.state { &cells[..0] } else { &cells[..] };
-    let in_cells = if omit.cells { &cells[..0] } else { &cells[..] };
-
-    text.extend([r#"{"player_id":"#, &json::string(&player.player_id)]);
-    if let Some(version) = player.row_version {
-        text.extend([r#","version":""#, &version.to_string(), "\""]);
-    }
-    text.push_str(r#","state":{"#);
-    push_separated(text, in_state.chunk_by(|a, b| a.0.family == b.0.family), |text, family| {
-        text.extend([&json::string(&family[0].0.family), ":{"]);
-        push_separated(text, family.chunk_by(|a, b| a.0.qualifier == b.0.qualifier), |text, versions| {
-            let (newest, value) = &versions[0];
-            text.extend([&json::string(&newest.qualifier), ":", value]);
-        });
-        text.push('}');
-    });
-    text.push_str(r#"},"cells":["#);
-    push_separated(text, in_cells, |text, (cell, value)| push_cell(text, cell, value));
-    text.push(']');
-    if has_limit {
-        let cursor = Some(&player.cursor).filter(|cursor| !cursor.is_empty()).map(|cursor| json::string(cursor));
-        text.extend([r#","cursor":"#, &json::nullable(cursor)]);
-    }
-    text.push('}');
 }
 
 /// Runs a transaction with the request's idempotency key.
@@ -242,8 +273,8 @@ async fn commit(
     Ok((route, outcome))
 }
 
-fn values_json(result: Option<&Values>) -> String {
-    json::array(result.into_iter().flat_map(|result| &result.values).map(value::encode))
+fn values_of(result: Option<&Values>) -> Vec<Encoded> {
+    result.into_iter().flat_map(|result| &result.values).map(Encoded::of).collect()
 }
 
 async fn mutate(
@@ -256,8 +287,7 @@ async fn mutate(
     let request = writes::mutation_request(game, player, &post.body)?;
     let (route, outcome) = commit(&context, &post, request).await?;
     let response = outcome.map(|Transacted { version, results, duplicate }| {
-        let values = values_json(results.first());
-        json::response(format!(r#"{{"version":"{version}","values":{values},"duplicate":{duplicate}}}"#))
+        Json(MutateResponse { version: Version(version), values: values_of(results.first()), duplicate })
     });
     Ok((route, response.map_err(|rejection| ApiError::from(Rejection { write: None, ..rejection }))).into_response())
 }
@@ -270,14 +300,12 @@ async fn transact(
     let Path(game) = path?;
     let post = Post::accept_role_or_token(&context, &game, Action::Write, request).await?;
     let request = writes::transaction_request(game, &post.body)?;
-    let players: Vec<String> = request.writes.iter().map(|write| json::string(&write.player_id)).collect();
+    let players: Vec<String> = request.writes.iter().map(|write| write.player_id.clone()).collect();
     let (route, outcome) = commit(&context, &post, request).await?;
     let response = outcome.map(|Transacted { version, results, duplicate }| {
-        let result = |(index, id): (usize, String)| {
-            format!(r#"{{"player_id":{id},"values":{}}}"#, values_json(results.get(index)))
-        };
-        let all = json::array(players.into_iter().enumerate().map(result));
-        json::response(format!(r#"{{"version":"{version}","results":{all},"duplicate":{duplicate}}}"#))
+        let result = |(index, player_id)| WriteResult { player_id, values: values_of(results.get(index)) };
+        let results = players.into_iter().enumerate().map(result).collect();
+        Json(TransactionResponse { version: Version(version), results, duplicate })
     });
     Ok((route, response.map_err(ApiError::from)).into_response())
 }

@@ -10,27 +10,34 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
-    Extension, Router,
+    Extension,
     extract::{Path, RawQuery, State, rejection::PathRejection},
     http::HeaderMap,
     response::{
         IntoResponse, Response, Sse,
         sse::{Event, KeepAlive},
     },
-    routing::get,
 };
 use futures::{Stream, StreamExt, stream};
 use galoo_node::service::{Pages, RequestContext};
-use galoo_proto::data::{ScanResponse, ShardPosition, TailRequest};
+use galoo_proto::{
+    data::{ScanResponse, ShardPosition, TailRequest},
+    limits::{SUBSCRIPTION_PLAYERS_MAX, SUBSCRIPTION_TYPES_MAX},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::{
     Context,
     access::{Caller, admit_read, until_revoked},
-    error::ApiError,
+    error::{ApiError, ErrorResponse},
+    json,
+    openapi::Routes,
     query::Query,
-    scan::write_events,
+    scan::StoredJson,
 };
 
 /// Maximum open event streams of all players per node. Each occupies a blocking thread while its client does not read,
@@ -40,9 +47,37 @@ pub const STREAMS_MAX: usize = 256;
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const CURSOR_VERSION: &str = "1";
 
-pub(crate) fn routes() -> Router<Context> {
-    let slots = Arc::new(Semaphore::new(STREAMS_MAX));
-    Router::new().route("/v1/games/{game}/events/stream", get(subscribe)).layer(Extension(slots))
+pub(crate) fn routes() -> Routes {
+    let routes = Routes::tagged("Events").get("/v1/games/{game}/events/stream", subscribe, |route| {
+        let from = json!({"type": "string", "enum": ["start", "now"], "default": "now", "example": "start"});
+        route
+            .named("streamEvents", "Follow events")
+            .about(
+                "The `id` of a message is a cursor. Reconnect to any node with the last one to receive each event \
+                 exactly once. An idle stream sends a comment every 10 seconds.",
+            )
+            .query("from", "The starting point if there is no cursor.", from)
+            .repeated("player_id", "Selects the events of these players.", SUBSCRIPTION_PLAYERS_MAX, &["ann"])
+            .repeated("type", "Selects the events of these types.", SUBSCRIPTION_TYPES_MAX, &["login"])
+            .resumable("The id of the last message received.")
+            .streams::<PositionMessage>("position")
+            .streams::<EventsMessage<'_>>("events")
+            .streams::<ErrorResponse>("failed")
+    });
+    routes.map(|router| router.layer(Extension(Arc::new(Semaphore::new(STREAMS_MAX)))))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PositionMessage {}
+
+#[derive(Serialize, JsonSchema)]
+struct EventsMessage<'a> {
+    events: Vec<StoredJson<'a>>,
+}
+
+/// Returns the message that ends a stream.
+pub(crate) fn failure(status: Status) -> Event {
+    Event::default().event("failed").data(json::line(&ErrorResponse { error: ApiError::of_read(status) }))
 }
 
 /// The sequence number up to which each shard has been delivered.
@@ -68,12 +103,9 @@ impl Cursor {
         self.0.extend(page.positions.iter().map(|position| (position.shard, position.seq)));
         self.0.extend(page.events.iter().map(|event| (event.shard, event.seq)));
         if page.events.is_empty() {
-            return Event::default().event("position").id(self.encode()).data("{}");
+            return Event::default().event("position").id(self.encode()).data(json::line(&PositionMessage {}));
         }
-        let mut events = String::new();
-        write_events(&mut events, &page.events);
-        // In JSON, a line break is only whitespace. Without any, the message has one `data` line.
-        let data = format!(r#"{{"events":[{}]}}"#, events.replace(['\n', '\r'], " "));
+        let data = json::line(&EventsMessage { events: StoredJson::all(&page.events) });
         Event::default().event("events").id(self.encode()).data(data)
     }
 }
@@ -107,10 +139,7 @@ fn messages(pages: Pages) -> impl Stream<Item = Event> {
         let page = pages.next().await.unwrap_or_else(|| Err(Status::unavailable("the node ended the stream")));
         Some(match page {
             Ok(page) => (cursor.advance(&page), Some((pages, cursor))),
-            Err(status) => {
-                let data = format!("{{{}}}", ApiError::of_read(status).member());
-                (Event::default().event("failed").data(data), None)
-            }
+            Err(status) => (failure(status), None),
         })
     })
 }

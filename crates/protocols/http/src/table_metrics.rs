@@ -7,13 +7,14 @@ mod exposition;
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Extension, Router,
+    Extension,
     extract::{ConnectInfo, Path, RawQuery, State, rejection::PathRejection},
     http::{HeaderValue, header},
     response::Response,
-    routing::get,
 };
 use galoo_node::access::{Action, Permission};
+use galoo_proto::limits::STALENESS_MS_MAX;
+use serde_json::json;
 
 use self::exposition::{SERIES_MAX, check_name};
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
     access::{Caller, authorize},
     body, connections,
     error::ApiError,
+    openapi::Routes,
     query::Query,
     sql::{SqlRequest, SqlRunner, log_in},
 };
@@ -32,8 +34,23 @@ const TIMEOUT_MS_MAX: u64 = 60_000;
 /// The SQLSTATE of a missing table.
 const UNDEFINED_TABLE: &str = "42P01";
 
-pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Router<Context> {
-    Router::new().route("/v1/games/{game}/prometheus/{table}", get(scrape)).layer(Extension(runner))
+pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Routes {
+    let routes = Routes::tagged("Monitoring").get("/v1/games/{game}/prometheus/{table}", scrape, |route| {
+        let labels = json!({"type": "array", "items": {"type": "string"}, "example": ["bucket"]});
+        let staleness = json!({"type": "integer", "minimum": 0, "maximum": STALENESS_MS_MAX});
+        let timeout = json!({"type": "integer", "minimum": 1, "maximum": TIMEOUT_MS_MAX, "example": TIMEOUT_MS_MAX});
+        route
+            .named("scrapeTable", "Read a view or a rollup as Prometheus metrics")
+            .about(
+                "Each numeric column becomes the metric `TABLE_COLUMN`, and the other columns become labels. More than \
+                 10,000 series, or two rows with the same labels, are a 400. The login rules are those of the SQL route.",
+            )
+            .query("label", "A numeric or time column that is a label. May be repeated.", labels)
+            .query("max_staleness_ms", "The query may read a snapshot of up to this age.", staleness)
+            .query("timeout_ms", "The time after which the query is cancelled with a 503. The default is 10,000.", timeout)
+            .returns_text(200, "text/plain", "The metrics in the Prometheus text format, which are never truncated.")
+    });
+    routes.map(|router| router.layer(Extension(runner)))
 }
 
 async fn scrape(

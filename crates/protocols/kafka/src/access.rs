@@ -12,7 +12,13 @@ use galoo_node::{
 use kafka_protocol::{ResponseError, messages::TopicName};
 use tokio::time::{Instant, sleep};
 
-use crate::{Failure, configs::TOPIC, request::Body};
+use crate::{
+    Failure,
+    configs::TOPIC,
+    outcome::audit,
+    request::Body,
+    topics::{REQUEST_TIMEOUT, before},
+};
 
 /// Maximum time for which a rate limit delays a request, and the largest `throttle_time_ms`.
 const THROTTLE_MAX: Duration = Duration::from_secs(10);
@@ -107,6 +113,30 @@ impl<'a> Rights<'a> {
         }
         let message = format!("{} needs {}", self.client.principal, Permission::Topic(topic, self.action));
         Err(Failure::new(ResponseError::TopicAuthorizationFailed, message))
+    }
+
+    /// Runs an admin call's change of each named topic that the client may manage. Audits the outcomes as `action`,
+    /// unless the call only validates.
+    pub(crate) async fn administer(
+        self,
+        (action, validate_only): (&str, bool),
+        changes: Vec<(&str, impl Future<Output = Result<(), Failure>>)>,
+    ) -> Vec<Result<(), Failure>> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let (mut results, mut outcomes) = (Vec::new(), Vec::new());
+        for (name, change) in changes {
+            let result = match self.check(name) {
+                Ok(()) => before(deadline, change).await,
+                denied => denied,
+            };
+            outcomes
+                .push((format!("topic {name}"), result.as_ref().map_or_else(|failure| failure.code.code(), |()| 0)));
+            results.push(result);
+        }
+        if !validate_only {
+            audit(self, action, outcomes).await;
+        }
+        results
     }
 
     /// Returns whether the credentials are still valid, and the node's grants still current.

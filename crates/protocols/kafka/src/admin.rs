@@ -11,20 +11,19 @@ use kafka_protocol::{
     ResponseError,
     messages::{
         CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-        DeleteTopicsRequest, DeleteTopicsResponse, DescribeAclsResponse,
+        DeleteTopicsRequest, DeleteTopicsResponse, DescribeAclsResponse, TopicName,
         create_partitions_request::CreatePartitionsTopic, create_partitions_response::CreatePartitionsTopicResult,
         create_topics_request::CreatableTopic, create_topics_response::CreatableTopicResult,
         delete_topics_response::DeletableTopicResult,
     },
 };
-use tokio::time::Instant;
 
 use crate::{
     Broker, Failure,
     access::Rights,
     failure::code_and_message,
     settings,
-    topics::{REQUEST_TIMEOUT, Topics, before, repeated},
+    topics::{Topics, repeated},
 };
 
 /// Looks up a topic for an admin client.
@@ -50,45 +49,42 @@ fn cluster_is_full() -> Failure {
     Failure::new(ResponseError::PolicyViolation, message)
 }
 
+/// Returns the first entry with each name, and an error for it if there are more.
+fn distinct<T>(entries: &[T], name: fn(&T) -> &TopicName) -> Vec<(&T, Result<(), Failure>)> {
+    let (repeated, mut seen) = (repeated(entries.iter().map(name)), HashSet::new());
+    let first = entries.iter().filter(|entry| seen.insert(name(entry)));
+    first.map(|entry| (entry, if repeated.contains(name(entry)) { Err(listed_twice()) } else { Ok(()) })).collect()
+}
+
 pub(crate) async fn create_topics(
     broker: &Broker,
     rights: Rights<'_>,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
-    let (topics, deadline) = (Topics::current(rights).await, Instant::now() + REQUEST_TIMEOUT);
-    let repeated = repeated(request.topics.iter().map(|topic| topic.name.clone()));
-    let (mut seen, mut results) = (HashSet::new(), Vec::new());
-    for topic in request.topics {
-        if !seen.insert(topic.name.clone()) {
-            continue;
-        }
-        let name = topic.name.as_str();
-        let check_replicas = |settings| {
-            let factor = u32::try_from(topic.replication_factor).unwrap_or(0);
-            let checked = broker.node.catalog().check_topic_replicas(name, factor);
-            checked.map_err(|error| Failure::new(ResponseError::InvalidReplicationFactor, error.to_string()))?;
-            Ok(settings)
-        };
-        let parsed = rights.check(name).and_then(|()| parse(&topic));
-        let result = match parsed.and_then(settings::checked).and_then(check_replicas) {
-            _ if repeated.contains(&topic.name) => Err(listed_twice()),
-            _ if topics.topic(name).is_ok() => {
-                Err(Failure::new(ResponseError::TopicAlreadyExists, format!("topic {name:?} already exists")))
+    let (topics, wanted) = (Topics::current(rights).await, distinct(&request.topics, |topic| &topic.name));
+    let mut changes = Vec::new();
+    for (topic, is_single) in &wanted {
+        let (name, catalog) = (topic.name.as_str(), broker.node.catalog());
+        changes.push((name, async move {
+            is_single.clone()?;
+            if topics.topic(name).is_ok() {
+                return Err(Failure::new(ResponseError::TopicAlreadyExists, format!("topic {name:?} already exists")));
             }
-            Err(failure) => Err(failure),
-            Ok(settings) if request.validate_only => check_capacity(broker, &settings),
-            Ok(settings) => {
-                let create =
-                    async { broker.node.catalog().create_topic(name, settings).await.map_err(Failure::of_admin) };
-                before(deadline, create).await.map(drop)
+            let settings = settings::checked(parse(topic)?)?;
+            let replicas = catalog.check_topic_replicas(name, u32::try_from(topic.replication_factor).unwrap_or(0));
+            replicas.map_err(|error| Failure::new(ResponseError::InvalidReplicationFactor, error.to_string()))?;
+            if request.validate_only {
+                return check_capacity(broker, &settings);
             }
-        };
-        let (code, message) = code_and_message(result);
-        results.push(
-            CreatableTopicResult::default().with_name(topic.name).with_error_code(code).with_error_message(message),
-        );
+            catalog.create_topic(name, settings).await.map(drop).map_err(Failure::of_admin)
+        }));
     }
-    CreateTopicsResponse::default().with_topics(results)
+    let results = rights.administer(("create_topic", request.validate_only), changes).await;
+    let results = wanted.iter().zip(results).map(|((topic, _), result)| {
+        let (code, message) = code_and_message(result);
+        CreatableTopicResult::default().with_name(topic.name.clone()).with_error_code(code).with_error_message(message)
+    });
+    CreateTopicsResponse::default().with_topics(results.collect())
 }
 
 /// Checks a new topic. It will have the system game's replicas, whatever its replication factor.
@@ -125,29 +121,25 @@ pub(crate) async fn delete_topics(
     rights: Rights<'_>,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let (repeated, deadline) = (repeated(request.topic_names.clone()), Instant::now() + REQUEST_TIMEOUT);
-    let (mut seen, mut results) = (HashSet::new(), Vec::new());
-    for name in request.topic_names {
-        if !seen.insert(name.clone()) {
-            continue;
-        }
-        let result = if repeated.contains(&name) {
-            Err(listed_twice())
-        } else if let Err(denied) = rights.check(&name) {
-            Err(denied)
-        } else if check_topic_name(&name).is_err() {
-            Err(ResponseError::UnknownTopicOrPartition.into())
-        } else {
-            before(deadline, async { broker.node.catalog().drop_topic(&name).await.map_err(Failure::of_admin) }).await
-        };
+    let wanted = distinct(&request.topic_names, |name| name);
+    let mut changes = Vec::new();
+    for (name, is_single) in &wanted {
+        changes.push((name.as_str(), async move {
+            is_single.clone()?;
+            check_topic_name(name).map_err(|_| ResponseError::UnknownTopicOrPartition)?;
+            broker.node.catalog().drop_topic(name).await.map(drop).map_err(Failure::of_admin)
+        }));
+    }
+    let results = rights.administer(("drop_topic", false), changes).await;
+    let results = wanted.iter().zip(results).map(|(&(name, _), result)| {
         let (code, message) = code_and_message(result);
         if code == ResponseError::PolicyViolation.code() {
             // The offered versions have no field for the reason.
             tracing::info!(topic = name.as_str(), reason = message.as_deref(), "cannot delete a topic");
         }
-        results.push(DeletableTopicResult::default().with_name(Some(name)).with_error_code(code));
-    }
-    DeleteTopicsResponse::default().with_responses(results)
+        DeletableTopicResult::default().with_name(Some(name.clone())).with_error_code(code)
+    });
+    DeleteTopicsResponse::default().with_responses(results.collect())
 }
 
 pub(crate) async fn create_partitions(
@@ -155,31 +147,27 @@ pub(crate) async fn create_partitions(
     rights: Rights<'_>,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let topics = Topics::current(rights).await;
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let repeated = repeated(request.topics.iter().map(|topic| topic.name.clone()));
-    let mut seen = HashSet::new();
-    let mut results = Vec::new();
-    for wanted in request.topics {
-        if !seen.insert(wanted.name.clone()) {
-            continue;
-        }
-        let name = wanted.name.as_str();
-        let result = match existing(topics, name).and_then(|topic| check_growth(broker, &topic, &wanted)) {
-            _ if repeated.contains(&wanted.name) => Err(listed_twice()),
-            Ok(count) if !request.validate_only => {
-                let settings = TopicSettings { partitions: Some(count), ..TopicSettings::default() };
-                let alter =
-                    async { broker.node.catalog().alter_topic(name, settings).await.map_err(Failure::of_admin) };
-                before(deadline, alter).await.map(drop)
+    let (topics, wanted) = (Topics::current(rights).await, distinct(&request.topics, |topic| &topic.name));
+    let mut changes = Vec::new();
+    for (topic, is_single) in &wanted {
+        let name = topic.name.as_str();
+        changes.push((name, async move {
+            is_single.clone()?;
+            let partitions = Some(check_growth(broker, &*existing(topics, name)?, topic)?);
+            if request.validate_only {
+                return Ok(());
             }
-            checked => checked.map(drop),
-        };
-        let (code, message) = code_and_message(result);
-        let result = CreatePartitionsTopicResult::default().with_name(wanted.name);
-        results.push(result.with_error_code(code).with_error_message(message));
+            let settings = TopicSettings { partitions, ..TopicSettings::default() };
+            broker.node.catalog().alter_topic(name, settings).await.map(drop).map_err(Failure::of_admin)
+        }));
     }
-    CreatePartitionsResponse::default().with_results(results)
+    let results = rights.administer(("alter_topic", request.validate_only), changes).await;
+    let results = wanted.iter().zip(results).map(|((topic, _), result)| {
+        let (code, message) = code_and_message(result);
+        let result = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
+        result.with_error_code(code).with_error_message(message)
+    });
+    CreatePartitionsResponse::default().with_results(results.collect())
 }
 
 /// Checks a request for more partitions, and returns their new number.

@@ -12,7 +12,6 @@ use kafka_protocol::{
         incremental_alter_configs_response,
     },
 };
-use tokio::time::Instant;
 
 use crate::{
     Broker, Failure,
@@ -21,7 +20,7 @@ use crate::{
     failure::code_and_message,
     request::PRODUCE_BYTES_MAX,
     settings::{self, Entry, Type, limit_text},
-    topics::{REQUEST_TIMEOUT, Topics, before, repeated},
+    topics::{Topics, repeated},
 };
 
 /// Resource types.
@@ -176,22 +175,23 @@ async fn change_all(
     changes: Vec<(i8, &str, Result<TopicSettings, Failure>)>,
     validate_only: bool,
 ) -> Vec<Result<(), Failure>> {
-    let (topics, deadline) = (Topics::current(rights).await, Instant::now() + REQUEST_TIMEOUT);
-    let (repeated, mut results) = (repeated(changes.iter().map(|(kind, name, _)| (*kind, *name))), Vec::new());
+    let topics = Topics::current(rights).await;
+    let (repeated, mut pending) = (repeated(changes.iter().map(|(kind, name, _)| (*kind, *name))), Vec::new());
     for (kind, name, settings) in changes {
-        let checked = match kind {
-            _ if repeated.contains(&(kind, name)) => Err(listed_twice()),
-            TOPIC => existing(topics, name).and(settings).and_then(settings::checked),
-            _ => Err(Failure::new(ResponseError::InvalidRequest, "only the configuration of a topic can be changed")),
-        };
-        results.push(match checked {
-            Ok(settings) if !validate_only => {
-                let alter =
-                    async { broker.node.catalog().alter_topic(name, settings).await.map_err(Failure::of_admin) };
-                before(deadline, alter).await.map(drop)
+        let is_repeated = repeated.contains(&(kind, name));
+        pending.push((name, async move {
+            let settings = match kind {
+                _ if is_repeated => Err(listed_twice()),
+                TOPIC => existing(topics, name).and(settings).and_then(settings::checked),
+                _ => {
+                    Err(Failure::new(ResponseError::InvalidRequest, "only the configuration of a topic can be changed"))
+                }
+            }?;
+            if validate_only {
+                return Ok(());
             }
-            checked => checked.map(drop),
-        });
+            broker.node.catalog().alter_topic(name, settings).await.map(drop).map_err(Failure::of_admin)
+        }));
     }
-    results
+    rights.administer(("alter_topic", validate_only), pending).await
 }

@@ -205,17 +205,6 @@ impl<W: AsyncWrite + Unpin> Connection<'_, W> {
                 respond!(while_logged_in(broker, client, $call).await?)
             };
         }
-        // Audits the entries of a list in the response, unless the request only validates.
-        macro_rules! administer {
-            ($action:literal, $is_change:expr, $call:expr, $list:ident, |$entry:ident| $result:expr) => {{
-                let is_change = $is_change;
-                let response = $call.await;
-                let results = response.$list.iter().filter(|_| is_change).map(|$entry| $result).collect();
-                audit(rights, $action, results).await;
-                respond!(response)
-            }};
-        }
-        let topic = |name: &str, code: i16| (format!("topic {name}"), code);
         match body {
             Body::ApiVersions => {
                 let (version, response) = request::api_versions(version, broker.offers_sasl());
@@ -235,35 +224,23 @@ impl<W: AsyncWrite + Unpin> Connection<'_, W> {
             }
             Body::ListOffsets(request) => respond!(offsets::list_offsets(broker, rights, request).await),
             Body::DeleteRecords(request) => {
-                administer!("delete_records", true, offsets::delete_records(broker, rights, request), topics, |entry| {
-                    topic(&entry.name, code_of_any(entry.partitions.iter().map(|partition| partition.error_code)))
-                })
+                let response = offsets::delete_records(broker, rights, request).await;
+                let outcomes = response.topics.iter().map(|topic| {
+                    let codes = topic.partitions.iter().map(|partition| partition.error_code);
+                    (format!("topic {}", topic.name.as_str()), code_of_any(codes))
+                });
+                audit(rights, "delete_records", outcomes.collect()).await;
+                respond!(response)
             }
             Body::Metadata(request) => respond!(metadata::metadata(broker, rights, version, request).await),
             Body::InitProducerId(request) => respond!(produce::init_producer_id(broker, request).await),
-            Body::CreateTopics(request) => {
-                let (is_change, call) = (!request.validate_only, admin::create_topics(broker, rights, request));
-                administer!("create_topic", is_change, call, topics, |entry| topic(&entry.name, entry.error_code))
-            }
-            Body::DeleteTopics(request) => {
-                administer!("drop_topic", true, admin::delete_topics(broker, rights, request), responses, |entry| {
-                    topic(entry.name.as_ref().map_or("", |name| name.as_str()), entry.error_code)
-                })
-            }
-            Body::CreatePartitions(request) => {
-                let (is_change, call) = (!request.validate_only, admin::create_partitions(broker, rights, request));
-                administer!("alter_topic", is_change, call, results, |entry| topic(&entry.name, entry.error_code))
-            }
+            Body::CreateTopics(request) => respond!(admin::create_topics(broker, rights, request).await),
+            Body::DeleteTopics(request) => respond!(admin::delete_topics(broker, rights, request).await),
+            Body::CreatePartitions(request) => respond!(admin::create_partitions(broker, rights, request).await),
             Body::DescribeAcls => respond!(admin::describe_acls()),
             Body::DescribeConfigs(request) => respond!(configs::describe(broker, rights, request).await),
-            Body::AlterConfigs(request) => {
-                let (is_change, call) = (!request.validate_only, configs::replace(broker, rights, request));
-                administer!("alter_topic", is_change, call, responses, |at| topic(&at.resource_name, at.error_code))
-            }
-            Body::IncrementalAlterConfigs(request) => {
-                let (is_change, call) = (!request.validate_only, configs::alter(broker, rights, request));
-                administer!("alter_topic", is_change, call, responses, |at| topic(&at.resource_name, at.error_code))
-            }
+            Body::AlterConfigs(request) => respond!(configs::replace(broker, rights, request).await),
+            Body::IncrementalAlterConfigs(request) => respond!(configs::alter(broker, rights, request).await),
             Body::FindCoordinator(request) if request.key_type != 0 => respond!(no_coordinator(request.key_type)),
             Body::FindCoordinator(request) => coordinate!(groups.find_coordinator(caller, request)),
             Body::JoinGroup(request) => coordinate!(groups.join_group(caller, request)),
@@ -290,10 +267,13 @@ impl<W: AsyncWrite + Unpin> Connection<'_, W> {
             Body::DescribeGroups(request) => coordinate!(groups.describe_groups(caller, request)),
             Body::ListGroups(request) => coordinate!(groups.list_groups(caller, request)),
             Body::DeleteGroups(request) => {
-                let call = groups.delete_groups(caller, request);
-                administer!("delete_group", true, call, results, |entry| {
-                    (format!("group {}", entry.group_id.as_str()), entry.error_code)
-                })
+                let response = groups.delete_groups(caller, request).await;
+                let outcomes = response
+                    .results
+                    .iter()
+                    .map(|group| (format!("group {}", group.group_id.as_str()), group.error_code));
+                audit(rights, "delete_group", outcomes.collect()).await;
+                respond!(response)
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use galoo_node::{NodeError, access::Action, service::PartitionPlacement};
+use galoo_node::{NodeError, ObjectKind, access::Action, service::PartitionPlacement};
 use galoo_proto::{
     pipes::{Topic, TopicSettings},
     topic::{check_new_topic_name, check_topic_name},
@@ -97,7 +97,7 @@ async fn find(
                     is_created = true;
                     Ok(Arc::new(topic))
                 }
-                Err(NodeError::TopicExists(_)) => Ok(broker.node.catalog().topic(name).await?),
+                Err(NodeError::Exists(ObjectKind::Topic, _)) => Ok(broker.node.catalog().topic(name).await?),
                 Err(error) => {
                     // The response has no field for the reason.
                     tracing::info!(topic = name, %error, "cannot create a topic automatically");

@@ -391,7 +391,7 @@ impl Connection {
         if let Some(call) = &mut self.call {
             call.is_executed = true;
         }
-        self.session.admit(&self.shared.sql, &statement.kind).await
+        self.session.admit(&statement.kind).await
     }
 
     /// Executes a statement that is not a query.

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use galoo_node::{ErrorKind, Node, NodeError};
+use galoo_node::{ErrorKind, Node, NodeError, ObjectKind};
 use galoo_proto::{
     command::{BatchId, Rejection, rejection::Reason},
     data::{MutateRequest, TransactRequest},
@@ -124,7 +124,9 @@ where
                 return Err(CommitError::Unknown);
             }
             Ok(Err(rejection)) => return Err(CommitError::Rejected(Box::new(rejection))),
-            Err(NodeError::Stopping | NodeError::UnknownGame(_)) if is_unknown => return Err(CommitError::Unknown),
+            Err(NodeError::Stopping | NodeError::NotFound(ObjectKind::Game, _)) if is_unknown => {
+                return Err(CommitError::Unknown);
+            }
             Err(error) if is_unknown || error.kind() == ErrorKind::OutcomeUnknown => is_unknown = true,
             Err(error) => return Err(CommitError::Failed(error)),
         }

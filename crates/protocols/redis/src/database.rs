@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use galoo_node::{
-    ErrorKind, Node, NodeError, blocking,
+    ErrorKind, Node, NodeError, ObjectKind, blocking,
     service::{RowConsistency, RowSnapshot},
 };
 use galoo_proto::{
@@ -129,12 +129,12 @@ impl Database {
         }
         let _only_creator = self.creating.lock().await;
         match self.node.dispatcher().game(&self.game).await {
-            Err(NodeError::UnknownGame(_)) if may_create => {}
+            Err(NodeError::NotFound(ObjectKind::Game, _)) if may_create => {}
             found => return found.map(|_| false),
         }
         match Box::pin(self.node.catalog().create_game(&self.game, 0, 0, 0)).await {
             Ok(_) => Ok(true),
-            Err(NodeError::GameExists(_)) => Ok(false),
+            Err(NodeError::Exists(ObjectKind::Game, _)) => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -5,7 +5,7 @@
 //! | place | check |
 //! |---|---|
 //! | [`Access::connect`] | a role on the database |
-//! | [`Access::admit`] | the permissions of the statement's kind, and the rate limits |
+//! | [`Access::admit`] | the statement's rule from the table of operations, and the rate limits |
 //! | [`crate::plan::plan`] | reading: a client that may not read plans its queries in a context without the game's tables |
 //! | [`crate::write`] | the table that a name resolves to, and again at the commit |
 //! | the system tables and `pg_catalog` | the rows that the client may see |
@@ -14,8 +14,8 @@
 //! their checks, so that the protocol can end running statements, transactions and cursors.
 
 mod login;
+mod rules;
 mod secrets;
-mod statements;
 
 use std::{
     fmt,
@@ -25,21 +25,25 @@ use std::{
 };
 
 use galoo_auth::Verifier;
+use galoo_node::NodeError;
 pub use galoo_node::{
     Node,
     access::{Action, Client, Origin, Permission, Principal},
     service::{CallOutcome, record_call},
     trace::Trace,
 };
-use galoo_node::{NodeError, access::AuditEntry};
+use galoo_operations::{Need, PendingAudit, Rule};
 use galoo_pgtypes::sqlstate;
-use tokio::{runtime::Handle, time::Instant};
+use tokio::time::Instant;
 use tonic::Code;
 
-pub(crate) use self::secrets::{without_quoted_secret, without_secrets};
 pub use self::{
     login::{KEY_USER, LoginMethod, Logins},
-    statements::run_command,
+    rules::run_command,
+};
+pub(crate) use self::{
+    rules::action_of,
+    secrets::{without_quoted_secret, without_secrets},
 };
 use crate::{SqlError, activity::Session, backend::sql_error};
 
@@ -50,38 +54,6 @@ pub(crate) const DENIED: &str = sqlstate::INSUFFICIENT_PRIVILEGE;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a commit waits for a rate limit. Its own statement may have used up the limit, for one second at most.
 const RATE_WAIT_MAX: Duration = Duration::from_secs(2);
-
-/// A [`Permission`] that owns its names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    Login,
-    Game(String, Action),
-    Topic(String, Action),
-    Export(String),
-    Operate,
-}
-
-impl Need {
-    fn of(permission: Permission<'_>) -> Self {
-        match permission {
-            Permission::Login => Self::Login,
-            Permission::Game(game, action) => Self::Game(game.to_owned(), action),
-            Permission::Topic(topic, action) => Self::Topic(topic.to_owned(), action),
-            Permission::Export(destination) => Self::Export(destination.to_owned()),
-            Permission::Operate | Permission::Monitor => Self::Operate,
-        }
-    }
-
-    fn permission(&self) -> Permission<'_> {
-        match self {
-            Self::Login => Permission::Login,
-            Self::Game(game, action) => Permission::Game(game, *action),
-            Self::Topic(topic, action) => Permission::Topic(topic, *action),
-            Self::Export(destination) => Permission::Export(destination),
-            Self::Operate => Permission::Operate,
-        }
-    }
-}
 
 /// The client of one session and the permissions that the session uses. Clones share them.
 #[derive(Clone)]
@@ -146,8 +118,8 @@ impl Access {
     }
 
     /// Returns the node and the principal, unless the client may do everything for as long as it is connected.
-    fn restricted(&self) -> Option<(&Node, Principal)> {
-        Some((self.0.node.as_deref()?, Some(self.principal()).filter(Principal::is_revocable)?))
+    fn restricted(&self) -> Option<(&Arc<Node>, Principal)> {
+        Some((self.0.node.as_ref()?, Some(self.principal()).filter(Principal::is_revocable)?))
     }
 
     /// Checks that the client has a role on `game`, whether or not it exists. The session ends if it loses that role.
@@ -159,21 +131,28 @@ impl Access {
         Ok(())
     }
 
-    /// Checks the permission on the topic or destination of a pipe that is to be resumed.
-    async fn require_resume(&self, game: &str, pipe: &str) -> Result<(), SqlError> {
-        let Some((node, principal)) = self.restricted() else { return Ok(()) };
-        Box::pin(galoo_pipes::authorize_resume(node, &principal, game, pipe)).await.map_err(|error| sql_error(&error))
-    }
-
-    /// Checks a permission, and remembers it until [`Self::release`].
+    /// Checks a permission to read or to write data, and remembers it until [`Self::release`].
     pub(crate) async fn require(&self, permission: Permission<'_>) -> Result<(), SqlError> {
         let Some((node, principal)) = self.restricted() else { return Ok(()) };
         Box::pin(node.access().authorize(&principal, permission)).await.map_err(|error| sql_error(&error))?;
+        self.remember(permission);
+        Ok(())
+    }
+
+    /// Checks an operation's rule, and remembers its permissions until [`Self::release`]. A denial is audited.
+    pub(crate) async fn authorize(&self, rule: &Rule) -> Result<(), SqlError> {
+        let Some((node, _)) = self.restricted() else { return Ok(()) };
+        let client = self.state().client.clone();
+        Box::pin(rule.authorize(node, &client)).await.map_err(|error| sql_error(&error))?;
+        rule.needs(node).iter().for_each(|need| self.remember(need.permission()));
+        Ok(())
+    }
+
+    fn remember(&self, permission: Permission<'_>) {
         let mut state = self.state();
         if state.used.iter().all(|need| need.permission() != permission) {
             state.used.push(Need::of(permission));
         }
-        Ok(())
     }
 
     /// Returns whether the local metadata gives the permission. It filters the rows of an admitted statement.
@@ -270,48 +249,39 @@ impl Access {
         }
     }
 
-    /// Begins an entry of the audit log.
-    pub(crate) fn audit(&self, action: &str, game: &str, detail: &str) -> PendingAudit {
-        let subject = [action, game, detail].map(str::to_owned);
-        let node = self.0.node.clone().filter(|node| node.config().security.certificates().is_some());
-        PendingAudit { node, client: self.state().client.clone(), subject, code: Code::Cancelled }
-    }
-}
-
-/// An audit entry whose outcome is not known yet. If its statement is cancelled, it is recorded as unknown.
-pub(crate) struct PendingAudit {
-    /// `None` if there is nothing to record.
-    node: Option<Arc<Node>>,
-    client: Client,
-    /// The action, the game and the detail.
-    subject: [String; 3],
-    code: Code,
-}
-
-impl PendingAudit {
-    fn take(&mut self) -> Option<(Arc<Node>, AuditEntry)> {
-        let [action, game, detail] = &self.subject;
-        Some((self.node.take()?, AuditEntry::new(&self.client, action, game, detail, self.code)))
+    fn begin_audit(&self, rule: &Rule) -> PendingAudit {
+        self.0.node.as_ref().map(|node| rule.begin(node, &self.state().client)).unwrap_or_default()
     }
 
-    /// Records the outcome, and waits until it is stored.
-    pub(crate) async fn finish(mut self, error: Option<SqlError>) {
-        self.code = error.map_or(Code::Ok, |error| error.status_code());
-        if let Some((node, entry)) = self.take() {
-            node.access().audit(entry).await;
+    /// Runs the `work` of an authorized operation, and audits its outcome, which is unknown after a cancellation.
+    pub(crate) async fn audited<T>(
+        &self,
+        rule: &Rule,
+        work: impl Future<Output = Result<T, SqlError>>,
+    ) -> Result<T, SqlError> {
+        let audit = self.begin_audit(rule);
+        let result = work.await;
+        audit.finish(code_of(&result)).await;
+        result
+    }
+
+    /// Audits the operations of a commit, unless it has met a conflict and changed nothing.
+    pub(crate) async fn audit_commit(&self, rules: &[Rule], result: &Result<(), SqlError>) {
+        if !result.as_ref().is_err_and(|error| error.code == crate::write::CONFLICT) {
+            let audits: Vec<_> = rules.iter().map(|rule| self.begin_audit(rule).finish(code_of(result))).collect();
+            futures::future::join_all(audits).await;
         }
     }
 
-    /// Records the outcome in the background.
-    pub(crate) fn finish_later(mut self, code: Code) {
-        self.code = code;
+    /// Returns whether the local metadata permits an operation that cannot wait or fail, and audits it either way.
+    pub(crate) fn permits_and_audits(&self, rule: &Rule) -> bool {
+        let Some(node) = &self.0.node else { return true };
+        let is_permitted = rule.needs(node).iter().all(|need| self.permits(need.permission()));
+        self.begin_audit(rule).finish_later(if is_permitted { Code::Ok } else { Code::PermissionDenied });
+        is_permitted
     }
 }
 
-impl Drop for PendingAudit {
-    fn drop(&mut self) {
-        if let (Some((node, entry)), Ok(runtime)) = (self.take(), Handle::try_current()) {
-            runtime.spawn(async move { node.access().audit(entry).await });
-        }
-    }
+fn code_of<T>(result: &Result<T, SqlError>) -> Code {
+    result.as_ref().map_or_else(SqlError::status_code, |_| Code::Ok)
 }

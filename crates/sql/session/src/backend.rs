@@ -188,11 +188,6 @@ pub trait SqlBackend: Send + Sync + 'static {
             .with_hint("use psql's \\copy (query) TO 'file' to write a file on the client"))
     }
 
-    /// Returns the form of an export's target that grants are compared with. Opens nothing.
-    fn destination(&self, target: &str) -> String {
-        target.to_owned()
-    }
-
     /// Runs `COPY events TO 'directory' (FORMAT iceberg)`: brings the Iceberg table at `target` up to date with the
     /// game's events, and returns the number of added rows.
     async fn publish(&self, _game: &str, target: &str) -> Result<u64, SqlError> {

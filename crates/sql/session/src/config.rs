@@ -1,6 +1,6 @@
 //! The limits of queries and connections. The server parses and validates them.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 /// The resource limits of queries on one node.
 #[derive(Clone, Debug)]
@@ -11,8 +11,6 @@ pub struct QueryConfig {
     pub running_max: usize,
     /// Bytes of the shared query memory that one query may hold.
     pub memory_bytes_each: usize,
-    /// The local directory below which `COPY` may write files.
-    pub copies: PathBuf,
     /// The limits of connections and statements.
     pub limits: PgLimits,
 }

@@ -11,7 +11,7 @@ mod commit;
 
 use std::sync::Arc;
 
-use galoo_node::{Node, NodeError};
+use galoo_node::{Node, NodeError, ObjectKind};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     GameId,
@@ -149,7 +149,7 @@ impl Definitions {
         cascade: bool,
     ) -> Result<Option<Edit>, SqlError> {
         if let Some(unknown) = names.iter().find(|name| !if_exists && self.view(name).is_none()) {
-            return Err(sql_error(&NodeError::UnknownView(unknown.clone())));
+            return Err(sql_error(&NodeError::NotFound(ObjectKind::View, unknown.clone())));
         }
         names.retain(|name| self.view(name).is_some());
         Ok((!names.is_empty()).then_some(Edit::Drop { names, cascade }))
@@ -220,7 +220,7 @@ impl Definitions {
 
     fn rename(&mut self, from: &str, to: &str, is_view: bool) -> Result<(), SqlError> {
         if is_view && self.view(from).is_none() {
-            return Err(sql_error(&NodeError::UnknownView(from.to_owned())));
+            return Err(sql_error(&NodeError::NotFound(ObjectKind::View, from.to_owned())));
         }
         if self.view(to).is_some() {
             return Err(duplicate(to));

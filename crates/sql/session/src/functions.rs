@@ -21,12 +21,11 @@ use datafusion::{
     prelude::SessionContext,
 };
 use datafusion_pg_catalog::pg_catalog as pg;
-use tonic::Code;
 
 use self::to_char::ToChar;
 use crate::{
     SqlError,
-    access::{Access, DENIED, Permission},
+    access::{Access, DENIED},
     activity::Activity,
     catalog::{OWNER, PUBLIC},
     session::{Identity, Scope, Settings, VERSION_TEXT},
@@ -233,14 +232,10 @@ impl Cancel {
     /// Cancels the statement of a connection, and returns whether it exists.
     fn stop(&self, pid: i32) -> Result<bool> {
         let Some(owner) = self.activity.principal_of(pid) else { return Ok(false) };
-        if owner != self.access.principal().to_string() {
-            let audit = self.access.audit("cancel_query", "", &format!("pid {pid} of {owner}"));
-            if !self.access.permits(Permission::Operate) {
-                audit.finish_later(Code::PermissionDenied);
-                let message = "permission denied: cancelling the query of another user needs the operator role";
-                return Err(DataFusionError::External(Box::new(SqlError::new(DENIED, message))));
-            }
-            audit.finish_later(Code::Ok);
+        let is_own = owner == self.access.principal().to_string();
+        if !is_own && !self.access.permits_and_audits(&galoo_operations::statements::cancellation(pid, &owner)) {
+            let message = "permission denied: cancelling the query of another user needs the operator role";
+            return Err(DataFusionError::External(Box::new(SqlError::new(DENIED, message))));
         }
         Ok(self.activity.stop(pid, None))
     }

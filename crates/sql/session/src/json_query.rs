@@ -142,7 +142,7 @@ impl JsonQueries {
 /// Runs a statement up to its commit.
 async fn execute(session: Writer<'_>, statement: &Statement, values: &[Value]) -> Result<String, SqlError> {
     let Writer { shared, identity, settings } = session;
-    Access::admit(shared, identity, &statement.kind).await?;
+    Access::admit(identity, &statement.kind).await?;
     match &statement.kind {
         Kind::Query(parsed) => return Box::pin(query(session, parsed, values)).await,
         Kind::Write(write) if !write.is_copy() => {

@@ -186,7 +186,7 @@ impl Queries {
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let mut running = RunningQuery { _slot: slot, cancels, deadline, rows_left: self.0.limits.rows_max };
         let identity = running.guard(self.identity(caller)).await?;
-        running.guard(Access::admit(&self.0, &identity, &statement.kind)).await?;
+        running.guard(Access::admit(&identity, &statement.kind)).await?;
 
         let parsed = match statement.kind {
             Kind::Query(parsed) => Arc::unwrap_or_clone(parsed).with_parameter_types(types_of(values.as_ref())),

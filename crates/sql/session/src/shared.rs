@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use galoo_node::NodeError;
+use galoo_node::{NodeError, ObjectKind};
 
 use crate::{
     Activity, PgLimits, SqlBackend, SqlError, backend::sql_error, catalog::Catalogs, plan::coalesce::QueryCoalescer,
@@ -35,7 +35,7 @@ impl Shared {
     pub async fn has_game(&self, game: &str) -> Result<bool, SqlError> {
         if let Some(node) = self.backend.node() {
             match node.dispatcher().game(game).await {
-                Ok(_) | Err(NodeError::UnknownGame(_)) => {}
+                Ok(_) | Err(NodeError::NotFound(ObjectKind::Game, _)) => {}
                 Err(error) => return Err(sql_error(&error)),
             }
         }

@@ -56,6 +56,7 @@ use async_trait::async_trait;
 use datafusion::{common::ParamValues, logical_expr::LogicalPlan};
 use futures::FutureExt;
 use galoo_node::EventChange;
+use galoo_operations::statements;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     GameId,
@@ -74,7 +75,7 @@ use self::{
 };
 use crate::{
     Shared, SnapshotScope, SqlError,
-    access::{self, DENIED, Permission},
+    access::{self, Permission},
     parse::{Write, unsupported, write::Action},
     session::{Identity, Settings},
 };
@@ -174,11 +175,7 @@ impl<'a> Writer<'a> {
     /// Checks that the client may change the lookup table `name`, whether or not it exists. Audits a denial.
     async fn authorize_table(self, name: &str) -> Result<(), SqlError> {
         let Identity { access, database, .. } = self.identity;
-        let result = access.require(Permission::Game(database, access::Action::Analyze)).await;
-        if let Some(error) = result.as_ref().err().filter(|error| error.code == DENIED) {
-            access.audit("change_table", database, name).finish(Some(error.clone())).await;
-        }
-        result
+        access.authorize(&statements::analysis(database, "change_table", name)).await
     }
 
     /// Authorizes the uncommitted writes again, and counts their rows against the rate limits.
@@ -293,25 +290,6 @@ impl<'a> Writer<'a> {
             });
         }
         Ok(())
-    }
-
-    /// Applies changes of lookup tables, and audits them unless they conflict.
-    async fn change_tables(self, changes: Vec<LookupChange>) -> Result<(), SqlError> {
-        let Identity { access, database, .. } = self.identity;
-        let action = |change: &LookupChange| match (change.expected_revision, &change.table) {
-            (_, None) => "drop_table",
-            (0, Some(_)) => "create_table",
-            (_, Some(_)) => "change_table",
-        };
-        let entries: Vec<_> = changes.iter().map(|change| (action(change), change.name.clone())).collect();
-        let result = self.store_relations(changes).await;
-        let error = result.as_ref().err();
-        if error.is_none_or(|error| error.code != CONFLICT) {
-            let audits =
-                entries.iter().map(|(action, name)| access.audit(action, database, name).finish(error.cloned()));
-            futures::future::join_all(audits.collect::<Vec<_>>()).await;
-        }
-        result
     }
 
     /// Stores the changed lookup tables, and returns whether there were any.

@@ -76,19 +76,14 @@ CREATE SCHEMA staging;
 CREATE TABLE prizes AS SELECT 100 AS gold;
 CREATE TABLE staging.prizes AS SELECT 7 AS gold;
 SET search_path = staging, public;
--- expect: refusal
 UPDATE prizes SET gold = 0;
--- expect: refusal
 INSERT INTO prizes VALUES (1);
--- expect: refusal
+SELECT (SELECT sum(gold) FROM public.prizes) AS live, (SELECT sum(gold) FROM prizes) AS staged;
 DELETE FROM prizes;
--- expect: refusal
 TRUNCATE prizes;
--- expect: refusal
 ALTER TABLE prizes RENAME TO rewards;
--- expect: refusal
-DROP TABLE prizes;
--- A name with a schema, a name that the path finds in public, and a temporary table are not ambiguous.
+DROP TABLE rewards;
+CREATE TABLE prizes AS SELECT 9 AS gold;
 INSERT INTO staging.prizes VALUES (8);
 SET search_path = public, staging;
 UPDATE prizes SET gold = gold * 2;

@@ -1,4 +1,4 @@
-//! Checks the OpenAPI document against a node and against the router's source, with `tests/clients/openapi.py`.
+//! Checks the OpenAPI document against a node, with `tests/clients/openapi.py`.
 //!
 //! `tests/generated_clients` checks the clients that OpenAPI Generator writes from the document.
 
@@ -13,7 +13,6 @@ use crate::{
 };
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/openapi.py");
-const ROUTER_SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/protocols/http/src");
 const ROLLUP: &str = "CREATE ROLLUP per_hour AS SELECT time_bucket('1 hour', event_time) AS bucket, count(*) AS n \
     FROM events GROUP BY 1";
 
@@ -26,7 +25,7 @@ fn the_document_describes_every_route() {
     api.galoo(&["leaderboard", "create", "rpg", "arena", "--cell", "scores:arena"]);
     api.post("/v1/games/rpg/sql", json!({"query": ROLLUP})).ok();
     let mut command = Command::new(python);
-    command.arg(SCRIPT).arg(api.server.http().to_string()).arg(ROUTER_SOURCE);
+    command.arg(SCRIPT).arg(api.server.http().to_string());
     run(command);
 }
 

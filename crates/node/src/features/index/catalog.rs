@@ -16,7 +16,7 @@ use galoo_storage::{
 };
 use tokio::time::Instant;
 
-use crate::{Catalog, NodeError, blocking, catalog::declaration::Declaration};
+use crate::{Catalog, NodeError, ObjectKind, blocking, catalog::declaration::Declaration};
 
 /// How long a creation waits for the index to be built. It is well below the client's timeout.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -35,8 +35,8 @@ impl Declaration for Indexes {
 
     fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
         match reason {
-            Reason::IndexExists => Some(NodeError::IndexExists(name.to_owned())),
-            Reason::IndexUnknown => Some(NodeError::UnknownIndex(name.to_owned())),
+            Reason::IndexExists => Some(NodeError::Exists(ObjectKind::Index, name.to_owned())),
+            Reason::IndexUnknown => Some(NodeError::NotFound(ObjectKind::Index, name.to_owned())),
             _ => None,
         }
     }

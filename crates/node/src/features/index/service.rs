@@ -9,7 +9,7 @@ use prost::Message;
 use tonic::Status;
 
 use crate::{
-    Content, Node, NodeError, Staleness, blocking,
+    Content, Node, NodeError, ObjectKind, Staleness, blocking,
     reads::views::check_response_size,
     service::{
         RequestContext, Service,
@@ -65,6 +65,6 @@ async fn query_snapshot(node: &Arc<Node>, query: Arc<QueryIndexRequest>) -> Resu
             "index {name:?} is still being built; the list of indexes shows when it is ready, and any duplicates that \
              hold it up"
         )),
-        None => NodeError::UnknownIndex(name.clone()),
+        None => NodeError::NotFound(ObjectKind::Index, name.clone()),
     })
 }

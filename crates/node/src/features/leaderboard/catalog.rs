@@ -15,7 +15,7 @@ use galoo_proto::{
 use galoo_storage::{leaderboard::Leaderboards, view::View};
 use tokio::time::Instant;
 
-use crate::{Catalog, NodeError, blocking, catalog::declaration::Declaration};
+use crate::{Catalog, NodeError, ObjectKind, blocking, catalog::declaration::Declaration};
 
 /// How long a creation waits for the backfill. It is well below the client's timeout.
 const READY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -39,8 +39,8 @@ impl Declaration for value::Leaderboards {
 
     fn refusal(_: &Catalog, _: &str, name: &str, reason: Reason) -> Option<NodeError> {
         match reason {
-            Reason::LeaderboardExists => Some(NodeError::LeaderboardExists(name.to_owned())),
-            Reason::LeaderboardUnknown => Some(NodeError::UnknownLeaderboard(name.to_owned())),
+            Reason::LeaderboardExists => Some(NodeError::Exists(ObjectKind::Leaderboard, name.to_owned())),
+            Reason::LeaderboardUnknown => Some(NodeError::NotFound(ObjectKind::Leaderboard, name.to_owned())),
             _ => None,
         }
     }
@@ -66,7 +66,7 @@ impl Catalog {
         let create = CreateLeaderboard { game: game.to_owned(), leaderboard: Some(definition) };
         let declared = self.change_leaderboards(game, &name, meta_command::Body::CreateLeaderboard(create)).await?;
         let created = declared.leaderboards.into_iter().find(|board| board.name == name);
-        Ok(self.wait_for_backfill(game, created.ok_or(NodeError::UnknownLeaderboard(name))?).await)
+        Ok(self.wait_for_backfill(game, created.ok_or(NodeError::NotFound(ObjectKind::Leaderboard, name))?).await)
     }
 
     /// Like [`Self::create_leaderboard`], but also succeeds if the leaderboard exists with an equal definition.
@@ -79,9 +79,12 @@ impl Catalog {
 
         // Backends declare their leaderboards at every start, so the usual case writes nothing.
         let existing = match self.leaderboard(game, &definition.name).await {
-            Err(NodeError::UnknownLeaderboard(_)) => match self.create_leaderboard(game, definition.clone()).await {
+            Err(NodeError::NotFound(ObjectKind::Leaderboard, _)) => match self
+                .create_leaderboard(game, definition.clone())
+                .await
+            {
                 // Another client has created it meanwhile.
-                Err(NodeError::LeaderboardExists(_)) => self.leaderboard(game, &definition.name).await?,
+                Err(NodeError::Exists(ObjectKind::Leaderboard, _)) => self.leaderboard(game, &definition.name).await?,
                 created => return Ok(DeclareLeaderboardResponse { status: Some(created?), created: true }),
             },
             existing => existing?,
@@ -96,7 +99,10 @@ impl Catalog {
     pub(crate) async fn leaderboard(&self, game: &str, name: &str) -> Result<Leaderboard, NodeError> {
         let (meta, id) = self.read_latest_meta(game).await?;
         let mut boards = meta.leaderboards(id).into_iter().flat_map(|declared| &declared.leaderboards);
-        boards.find(|board| board.name == name).cloned().ok_or_else(|| NodeError::UnknownLeaderboard(name.to_owned()))
+        boards
+            .find(|board| board.name == name)
+            .cloned()
+            .ok_or_else(|| NodeError::NotFound(ObjectKind::Leaderboard, name.to_owned()))
     }
 
     /// Waits until a leaderboard is ready, or for [`READY_WAIT_MAX`].

@@ -11,7 +11,7 @@ use galoo_storage::{leaderboard::Leaderboards, view::View};
 use tonic::Status;
 
 use crate::{
-    Content, NodeError, Staleness, blocking,
+    Content, NodeError, ObjectKind, Staleness, blocking,
     service::{
         RequestContext, Service,
         routing::{Scope, data_client},
@@ -49,7 +49,7 @@ impl Service {
 
 fn read(views: Arc<[View]>, request: &ReadLeaderboardRequest) -> Result<ReadLeaderboardResponse, NodeError> {
     let leaderboards = Leaderboards::open(views)?;
-    let unknown = || NodeError::UnknownLeaderboard(request.leaderboard.clone());
+    let unknown = || NodeError::NotFound(ObjectKind::Leaderboard, request.leaderboard.clone());
     let definition = leaderboards.definition(&request.leaderboard).ok_or_else(unknown)?;
     leaderboard::check_read_partition(definition, request)?;
     Ok(leaderboards.read(definition, request)?)

@@ -30,7 +30,7 @@ use galoo_storage::{
 use tracing::info;
 
 use super::types::{type_changes, with_current_types};
-use crate::{Catalog, NodeError, blocking, catalog::declaration::Declaration, unix_ms};
+use crate::{Catalog, NodeError, ObjectKind, blocking, catalog::declaration::Declaration, unix_ms};
 
 /// How long listing the rollups waits for the meta group. This covers an election.
 const LIST_BARRIER_WAIT: Duration = Duration::from_secs(3);
@@ -58,12 +58,12 @@ impl Declaration for Rollup {
 
     fn refusal(catalog: &Catalog, game: &str, name: &str, reason: Reason) -> Option<NodeError> {
         Some(match reason {
-            Reason::RollupExists => NodeError::RollupExists(name.to_owned()),
-            Reason::TableExists => NodeError::TableExists(name.to_owned()),
+            Reason::RollupExists => NodeError::Exists(ObjectKind::Rollup, name.to_owned()),
+            Reason::TableExists => NodeError::Exists(ObjectKind::Table, name.to_owned()),
             Reason::RollupIsChanging => NodeError::InvalidState(format!(
                 "rollup {name:?} is still being backfilled after its last change; see galoo.rollups for progress"
             )),
-            Reason::RollupUnknown => NodeError::UnknownRollup(name.to_owned()),
+            Reason::RollupUnknown => NodeError::NotFound(ObjectKind::Rollup, name.to_owned()),
             Reason::TableIsRead => {
                 let router = catalog.local.router();
                 let rollups = router.game(game).into_iter().flat_map(|game| &game.rollups);
@@ -95,7 +95,7 @@ impl Catalog {
         if self.check_rollup_format(&rollup).is_err() {
             // `IF NOT EXISTS` must accept a rollup of the previous release. The read also refreshes the version.
             if self.rollup(game, &rollup.name).await?.is_some() && rollup.replaces == 0 {
-                return Err(NodeError::RollupExists(rollup.name));
+                return Err(NodeError::Exists(ObjectKind::Rollup, rollup.name));
             }
             self.check_rollup_format(&rollup)?;
         }
@@ -281,7 +281,7 @@ impl Catalog {
 ///
 /// This reads the shards, which have the definition as soon as it is created. This node's meta replica may lag.
 pub fn tier_of(shards: &[View], table: &str) -> Result<(RollupVersions, usize), NodeError> {
-    RollupVersions::of_table(shards, table)?.ok_or_else(|| NodeError::UnknownRollup(table.to_owned()))
+    RollupVersions::of_table(shards, table)?.ok_or_else(|| NodeError::NotFound(ObjectKind::Rollup, table.to_owned()))
 }
 
 /// Returns the columns of a rollup that it estimates, or that an earlier version with buckets of its own does.

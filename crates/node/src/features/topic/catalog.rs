@@ -15,7 +15,7 @@ use galoo_proto::{
 };
 use prost::Message;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 /// How long the system game retains its events, which are dead letters and the history of alerts: 14 days.
 pub const SYSTEM_EVENTS_RETENTION_MS: u64 = 14 * 86_400_000;
@@ -43,7 +43,7 @@ impl Catalog {
             return Ok(());
         }
         match self.create_any_game(SYSTEM_GAME, 0, 0, 0).await {
-            Ok(_) | Err(NodeError::GameExists(_)) => {}
+            Ok(_) | Err(NodeError::Exists(ObjectKind::Game, _)) => {}
             Err(error) => return Err(error),
         }
         let events_retention_ms = Some(SYSTEM_EVENTS_RETENTION_MS);
@@ -58,7 +58,7 @@ impl Catalog {
         if self.local.meta().topic(name).is_none() {
             self.refresh_meta().await?;
         }
-        self.local.meta().topic(name).cloned().ok_or_else(|| NodeError::UnknownTopic(name.to_owned()))
+        self.local.meta().topic(name).cloned().ok_or_else(|| NodeError::NotFound(ObjectKind::Topic, name.to_owned()))
     }
 
     /// Creates a topic. Absent settings select this node's defaults.
@@ -93,8 +93,8 @@ impl Catalog {
             _ => return Err(unknown()),
         };
         Err(match Reason::try_from(reason).unwrap_or_default() {
-            Reason::TopicExists => NodeError::TopicExists(name.to_owned()),
-            Reason::TopicUnknown => NodeError::UnknownTopic(name.to_owned()),
+            Reason::TopicExists => NodeError::Exists(ObjectKind::Topic, name.to_owned()),
+            Reason::TopicUnknown => NodeError::NotFound(ObjectKind::Topic, name.to_owned()),
             Reason::PartitionsFixed => NodeError::InvalidRequest(format!(
                 "topic {name:?} has {found} partitions, and that number can only grow"
             )),
@@ -168,7 +168,7 @@ impl Catalog {
         self.local.require_version(galoo_proto::ClusterVersion::V5, "changing the options of a pipe")?;
         check_pipe_bytes(&pipe)?;
         self.change_pipe(&pipe, pipe.kind(), Body::AlterPipe(pipe.clone())).await.map_err(|error| match error {
-            NodeError::PipeExists(name) => {
+            NodeError::Exists(ObjectKind::Pipe(_), name) => {
                 NodeError::InvalidState(format!("another statement has just altered {name:?}; try again"))
             }
             other => other,
@@ -196,10 +196,12 @@ impl Catalog {
             _ => return Err(unknown()),
         };
         Err(match rejection.reason() {
-            Reason::GameUnknown => NodeError::UnknownGame(named.game.clone()),
-            Reason::TopicUnknown => NodeError::UnknownTopic(named.topic().unwrap_or_default().to_owned()),
-            Reason::PipeExists => NodeError::PipeExists(named.name.clone()),
-            Reason::PipeUnknown => NodeError::UnknownPipe { kind: kind.noun(), name: named.name.clone() },
+            Reason::GameUnknown => NodeError::NotFound(ObjectKind::Game, named.game.clone()),
+            Reason::TopicUnknown => {
+                NodeError::NotFound(ObjectKind::Topic, named.topic().unwrap_or_default().to_owned())
+            }
+            Reason::PipeExists => NodeError::Exists(ObjectKind::Pipe(PipeKind::Any), named.name.clone()),
+            Reason::PipeUnknown => NodeError::NotFound(ObjectKind::Pipe(kind), named.name.clone()),
             _ => {
                 NodeError::InvalidState(format!("too many sources, sinks and alerts: the limit is {}", rejection.limit))
             }

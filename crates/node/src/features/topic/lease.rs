@@ -11,7 +11,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::{Catalog, NodeError};
+use crate::{Catalog, NodeError, ObjectKind};
 
 const LEASE: Duration = Duration::from_millis(500);
 /// The lease, with a margin for clocks that run at different rates.
@@ -43,7 +43,7 @@ impl Catalog {
         self.refresh_meta().await?;
         let meta = self.local.meta();
         if meta.topic(name).is_some() {
-            return Err(NodeError::TopicExists(name.to_owned()));
+            return Err(NodeError::Exists(ObjectKind::Topic, name.to_owned()));
         }
         // The meta state does not record when a topic was deleted, so the delay counts from its first sight here.
         let count = meta.deleted_topics_and_pipes();

@@ -3,47 +3,80 @@
 use std::fmt::Display;
 
 use axum::{
-    Extension,
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use galoo_node::NodeError;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::guard::Affected;
-use crate::error::ApiError;
+use crate::{
+    error::{ApiError, ErrorResponse},
+    json::Json,
+    openapi::error_response,
+};
 
 /// Maximum characters of a message. A parser's message may quote any amount of input.
 const DETAIL_CHARS_MAX: usize = 500;
 
-/// A JSON response with status 200.
-pub(super) struct Reply(pub(super) Value);
-
-impl IntoResponse for Reply {
-    fn into_response(self) -> Response {
-        ([(header::CONTENT_TYPE, "application/json")], Extension(Affected::of(&self.0)), self.0.to_string())
-            .into_response()
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(inline)]
+pub(super) enum AwsCode {
+    BadRequest,
+    InvalidParameterException,
+    AccessDenied,
+    NotFoundException,
+    ProvisionedThroughputExceededException,
+    InternalFailure,
 }
 
 /// A failed request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(super) struct AwsError {
+    #[serde(skip)]
     status: StatusCode,
-    code: &'static str,
+    #[serde(rename = "error")]
+    pub(super) code: AwsCode,
+    #[serde(rename = "error_detail")]
     detail: String,
     /// The delay that a response with status 429 states.
+    #[serde(skip)]
     retry_after_seconds: u64,
+}
+
+pub(crate) fn error_response_name(status: u16) -> &'static str {
+    match status {
+        400 => "AwsBadRequest",
+        429 => "AwsThrottled",
+        503 => "AwsUnavailable",
+        _ => "AwsFailure",
+    }
+}
+
+/// Returns the error responses of the OpenAPI document, by name.
+pub(crate) fn error_responses(generator: &mut SchemaGenerator) -> impl Iterator<Item = (String, Value)> + use<> {
+    let own = generator.subschema_for::<AwsError>().to_value();
+    let either = json!({"title": "AwsUnavailableResponse", "oneOf": [own, generator.subschema_for::<ErrorResponse>()]});
+    let mut responses = [
+        (400, "The request is invalid. A path that is not UTF-8 gives plain text.", &own),
+        (429, "The node is overloaded, or a limit is reached.", &own),
+        (500, "The request failed. The status has the same meaning as on the `/v1` routes.", &own),
+        (503, "Retry. At the connection limit, the body has the form of the `/v1` routes.", &either),
+    ]
+    .map(|(status, meaning, schema)| (error_response_name(status).to_owned(), error_response(status, meaning, schema)));
+    responses[0].1["content"]["text/plain"] = json!({"schema": {"type": "string"}});
+    responses.into_iter()
 }
 
 impl AwsError {
     pub(super) fn new(status: StatusCode, detail: impl Display) -> Self {
         let code = match status.as_u16() {
-            401 | 403 => "AccessDenied",
-            404 => "NotFoundException",
-            429 => "ProvisionedThroughputExceededException",
-            500.. => "InternalFailure",
-            _ => "BadRequest",
+            401 | 403 => AwsCode::AccessDenied,
+            404 => AwsCode::NotFoundException,
+            429 => AwsCode::ProvisionedThroughputExceededException,
+            500.. => AwsCode::InternalFailure,
+            _ => AwsCode::BadRequest,
         };
         Self {
             status,
@@ -55,12 +88,7 @@ impl AwsError {
 
     /// Reports an invalid field of a management request.
     pub(super) fn invalid_parameter(detail: impl Display) -> Self {
-        Self { code: "InvalidParameterException", ..Self::new(StatusCode::BAD_REQUEST, detail) }
-    }
-
-    /// Returns the value of `error`, which is also the `ErrorCode` of a single event.
-    pub(super) fn code(&self) -> &'static str {
-        self.code
+        Self { code: AwsCode::InvalidParameterException, ..Self::new(StatusCode::BAD_REQUEST, detail) }
     }
 }
 
@@ -85,8 +113,7 @@ impl From<tonic::Status> for AwsError {
 
 impl IntoResponse for AwsError {
     fn into_response(self) -> Response {
-        let body = Reply(json!({"error": self.code, "error_detail": self.detail}));
-        let mut response = (self.status, body).into_response();
+        let mut response = (self.status, Json(&self)).into_response();
         if self.status == StatusCode::TOO_MANY_REQUESTS {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(self.retry_after_seconds));
         }

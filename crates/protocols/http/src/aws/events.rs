@@ -16,15 +16,17 @@ use galoo_node::{
 use galoo_proto::{
     Token,
     data::{AppendRequest, event_notice::Status},
-    limits::BATCH_BYTES_MAX,
+    limits::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, EVENT_TIME_MS_END, EVENT_TYPE_BYTES_MAX},
     topic::SYSTEM_GAME,
     validate::event_bytes,
     value::Event,
 };
-use serde_json::{Value, json};
+use schemars::{JsonSchema, Schema, json_schema};
+use serde::Serialize;
+use serde_json::json;
 
 use super::{
-    error::{AwsError, Reply},
+    error::{AwsCode, AwsError},
     mapping, presented_key,
 };
 use crate::{
@@ -32,15 +34,84 @@ use crate::{
     access::{self, Caller},
     body,
     events::sender,
-    json::utf8,
+    json::{Json, utf8},
+    openapi::{Routes, Union},
 };
 
-pub(super) async fn append(
+/// Returns the route that appends events. It always requires credentials.
+pub(crate) fn routes() -> Routes {
+    super::group().post("/applications/{id}/events", append, |route| {
+        route
+            .named("appendPipelineEvents", "Store events")
+            .about(
+                "One invalid event fails the request. Events are deduplicated by `event_id`, so a batch can be resent. \
+                 The ingest listener also serves this route.",
+            )
+            .with("security", json!([{"bareKey": []}, {"bearerKey": []}, {"sqlUser": []}]))
+            .accepts::<EventsRequest>(&[r#"{"events": [{"event_id": "34c74de5-69d9-4f06-86ac-4b98fef8bca9",
+                "event_type": "login", "event_name": "login", "event_timestamp": 1767225600, "event_version": "1.0.0",
+                "app_version": "2.1", "event_data": {"account": {"id": "ann"}}}]}"#])
+            .returns::<AwsEventsResponse>("The result of each event, in order.")
+            .fails_with(&[409])
+            .writes()
+    })
+}
+
+/// The body that [`mapping`] reads, in the pipeline's own schema.
+struct EventsRequest;
+
+named_schema!(EventsRequest, "AwsEventsRequest", |_generator| {
+    let word = "^[A-Za-z0-9_.-]+$";
+    let event = json!({
+        "title": "AwsEvent",
+        "description": "A field outside this schema is stored as a property.",
+        "type": "object",
+        "required": ["event_id", "event_type", "event_name", "event_timestamp"],
+        "properties": {
+            "event_id": {"type": "string", "pattern": "^[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}$"},
+            "event_type": {"type": "string", "pattern": word, "maxLength": EVENT_TYPE_BYTES_MAX},
+            "event_name": {"type": "string", "pattern": word},
+            "event_timestamp":
+                {"type": "number", "minimum": 0, "exclusiveMaximum": EVENT_TIME_MS_END / 1_000, "description": "Seconds."},
+            "event_version": {"type": ["string", "null"], "pattern": word},
+            "app_version": {"type": ["string", "null"], "pattern": word},
+            "event_data": {"type": ["object", "null"]},
+        },
+    });
+    let events = json!({"type": "array", "items": event, "minItems": 1, "maxItems": BATCH_EVENTS_MAX});
+    json_schema!({"type": "object", "required": ["events"], "properties": {"events": events}})
+});
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+struct AwsEventsResponse {
+    total: usize,
+    failed_record_count: usize,
+    events: Vec<AwsEventResult>,
+}
+
+/// The result of one event.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+#[schemars(transform = result_forms)]
+struct AwsEventResult {
+    #[schemars(extend("enum" = ["Ok", "Error"]))]
+    result: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error_code: Option<AwsCode>,
+}
+
+fn result_forms(schema: &mut Schema) {
+    let union = Union::of(schema, "Result").or("AwsAcceptedEvent", &["Ok"], &[], &[]);
+    union.or("AwsFailedEvent", &["Error"], &["ErrorCode"], &[]).discriminate();
+}
+
+async fn append(
     State(context): State<Context>,
     Path(game): Path<String>,
     caller: Caller,
     request: Request,
-) -> Result<Reply, AwsError> {
+) -> Result<Json<AwsEventsResponse>, AwsError> {
     // The key comes first, so that a client without one cannot make the node buffer a body.
     let client = match authorize(&context, &caller, &game).await {
         Ok(client) => client,
@@ -70,11 +141,11 @@ pub(super) async fn append(
         return Err(error.clone());
     }
     let record = |result: &Result<(), AwsError>| match result {
-        Ok(()) => json!({"Result": "Ok"}),
-        Err(error) => json!({"Result": "Error", "ErrorCode": error.code()}),
+        Ok(()) => AwsEventResult { result: "Ok", error_code: None },
+        Err(error) => AwsEventResult { result: "Error", error_code: Some(error.code) },
     };
-    let records: Vec<Value> = results.iter().map(record).collect();
-    Ok(Reply(json!({"Total": results.len(), "FailedRecordCount": failed, "Events": records})))
+    let events = results.iter().map(record).collect();
+    Ok(Json(AwsEventsResponse { total: results.len(), failed_record_count: failed, events }))
 }
 
 async fn authorize(context: &Context, caller: &Caller, game: &str) -> Result<Client, AwsError> {

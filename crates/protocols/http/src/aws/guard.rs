@@ -1,15 +1,17 @@
-//! The middleware of the management routes, which requires the operator role and writes the audit log.
+//! The middleware of the management routes, which applies an operator's rule to each and reads its body.
+
+use std::sync::Arc;
 
 use axum::{
     extract::{Request, State},
     http::{HeaderMap, Method, StatusCode, header::AUTHORIZATION},
     middleware::Next,
-    response::{IntoResponse, Response},
+    response::Response,
 };
 use galoo_auth::ApiKeyHash;
-use galoo_node::access::{AuditEntry, Permission};
+use galoo_node::{Node, access::Client};
+use galoo_operations::Rule;
 use galoo_proto::access::is_player_token;
-use serde_json::Value;
 use tonic::Code;
 
 use super::{error::AwsError, presented_key};
@@ -17,22 +19,19 @@ use crate::{
     Context,
     access::{Authorization, Caller, authenticate},
     body,
-    error::ApiError,
+    error::{ApiError, ErrorCode},
 };
 
-/// The application and the key that a request names or a response describes.
+/// The application and the key that a request names or a response describes. A new one has no id before that.
 #[derive(Clone, Default)]
 pub(super) struct Affected {
-    game: Option<String>,
-    key: Option<String>,
+    pub(super) game: Option<String>,
+    pub(super) key: Option<String>,
 }
 
 impl Affected {
-    /// Reads them from a response body. A new object has no id before that.
-    pub(super) fn of(body: &Value) -> Self {
-        let state = if body["Enabled"] == true { "enabled" } else { "disabled" };
-        let key = body["ApiKeyId"].as_str().map(|id| format!("key {id}, {state}"));
-        Self { game: body["ApplicationId"].as_str().map(str::to_owned), key }
+    fn rule(self, action: &'static str) -> Rule {
+        Rule::operator(&self.game.unwrap_or_default()).named(action).audited(self.key.unwrap_or_default())
     }
 }
 
@@ -60,11 +59,7 @@ fn has_credentials(headers: &HeaderMap) -> bool {
         || presented_key(headers).is_some_and(|key| ApiKeyHash::of(key).is_some() || is_player_token(key))
 }
 
-pub(super) async fn apply(
-    State(context): State<Context>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, AwsError> {
+pub(super) async fn apply(State(context): State<Context>, request: Request, next: Next) -> Result<Response, AwsError> {
     let Caller { mut headers, origin } = Caller::of(&request)?;
     if !has_credentials(&headers) {
         headers.remove(AUTHORIZATION);
@@ -72,30 +67,45 @@ pub(super) async fn apply(
     let client = authenticate(&context, &headers, origin).await?;
     let node = context.service.node()?.clone();
     let (action, named) = describe(request.method(), request.uri().path());
-    request.extensions_mut().insert(client.principal.clone());
-    let is_read = request.method().is_safe();
     // The task outlives a disconnected client, so that no change is missing from the audit log.
     let task = tokio::spawn(async move {
-        let response = match node.access().authorize(&client.principal, Permission::Operate).await {
-            Ok(()) => next.run(request).await,
-            Err(error) => {
-                body::discard(request.into_body().into_data_stream()).await;
-                AwsError::from(error).into_response()
-            }
-        };
-        let code = match response.status() {
-            StatusCode::OK => Code::Ok,
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Code::PermissionDenied,
-            StatusCode::GATEWAY_TIMEOUT => Code::Unknown,
-            _ => Code::Aborted,
-        };
-        if !is_read || code == Code::PermissionDenied {
-            let reported = response.extensions().get::<Affected>().cloned().unwrap_or_default();
-            let game = reported.game.or(named.game).unwrap_or_default();
-            let detail = reported.key.or(named.key).unwrap_or_default();
-            node.access().audit(AuditEntry::new(&client, action, &game, &detail, code)).await;
+        let is_read = request.method().is_safe();
+        let request = admit(&context, &node, &client, &named.clone().rule(action), request).await?;
+        let response = next.run(request).await;
+        if !is_read {
+            let code = match response.status() {
+                StatusCode::OK => Code::Ok,
+                StatusCode::GATEWAY_TIMEOUT => Code::Unknown,
+                _ => Code::Aborted,
+            };
+            let Affected { game, key } = response.extensions().get().cloned().unwrap_or_default();
+            let affected = Affected { game: game.or(named.game), key: key.or(named.key) };
+            affected.rule(action).begin(&node, &client).finish(code).await;
         }
-        response
+        Ok(response)
     });
-    task.await.map_err(|_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", "the node is stopping").into())
+    task.await.map_err(|_| ApiError::new(ErrorCode::OutcomeUnknown, "the node is stopping"))?
+}
+
+/// Authorizes a request, and returns it with its body as an extension.
+async fn admit(
+    context: &Context,
+    node: &Arc<Node>,
+    client: &Client,
+    rule: &Rule,
+    request: Request,
+) -> Result<Request, AwsError> {
+    if let Err(error) = rule.authorize(node, client).await {
+        body::discard(request.into_body().into_data_stream()).await;
+        return Err(error.into());
+    }
+    if !matches!(*request.method(), Method::POST | Method::PUT) {
+        return Ok(request);
+    }
+    let (mut parts, unread) = request.into_parts();
+    let bytes = body::read(context, Request::from_parts(parts.clone(), unread)).await?;
+    // The role may have been revoked while the body arrived.
+    rule.authorize(node, client).await?;
+    parts.extensions.insert(Arc::new(bytes));
+    Ok(Request::from_parts(parts, axum::body::Body::empty()))
 }

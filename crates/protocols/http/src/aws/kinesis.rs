@@ -23,13 +23,14 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::{Request, State},
-    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, Uri, header},
     response::{IntoResponse, Response},
 };
 use galoo_auth::AwsSignature;
 use galoo_node::{
     Node,
     access::{Action, Client, Permission},
+    service::Service,
 };
 use galoo_proto::pipes::Topic;
 use serde_json::Value;
@@ -40,7 +41,13 @@ use self::{
     error::{Code, KinesisError},
     login::Login,
 };
-use crate::{Context, Shared, access::Caller, body, error::ApiError, json};
+use crate::{
+    Context, Shared,
+    access::Caller,
+    body,
+    error::{ApiError, ErrorCode},
+    json,
+};
 
 /// The header that names the operation.
 const TARGET: &str = "x-amz-target";
@@ -54,7 +61,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) async fn handle(State(context): State<Context>, request: Request) -> Response {
     if !request.headers().contains_key(TARGET) {
         let message = "/ does not accept POST, except for Kinesis calls, which have the header X-Amz-Target";
-        let error = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message);
+        let error = ApiError::new(ErrorCode::MethodNotAllowed, message);
         return ([(header::ALLOW, "GET,HEAD")], error).into_response();
     }
     if header_text(request.headers(), "content-type").starts_with("application/x-amz-cbor") {
@@ -87,7 +94,14 @@ async fn run(context: &Context, request: Request) -> Result<Response, KinesisErr
     let Call { stream, is_dry_run, operation } = Call::parse(header_text(&caller.headers, TARGET), &bytes)?;
 
     let is_write = matches!(operation, Operation::PutRecord(_) | Operation::PutRecords(_));
-    let scope = Scope { node, client, stream, region: login::region(&caller.headers), is_dry_run };
+    let scope = Scope {
+        service: context.service.clone(),
+        node,
+        client,
+        stream,
+        region: login::region(&caller.headers),
+        is_dry_run,
+    };
     let text = scope.execute(operation).await?.to_string();
     // A full response budget must not turn stored records into an error.
     let mut response = if is_write { json::response(text) } else { body::respond(context, text)? };
@@ -109,6 +123,7 @@ async fn admit(context: &Context, caller: &Caller, uri: &Uri) -> Result<Login, K
 
 /// The client and the stream of one call.
 struct Scope {
+    service: Service,
     node: Arc<Node>,
     client: Client,
     /// Empty for `ListStreams`.
@@ -122,8 +137,8 @@ impl Scope {
     /// Authorizes and runs an operation. The permission comes first, so no error reveals whether a stream exists.
     async fn execute(&self, operation: Operation) -> Result<Value, KinesisError> {
         let permission = match &operation {
-            Operation::ListStreams(_) => Permission::Login,
-            Operation::CreateStream(_) => Permission::Topic(&self.stream, Action::Define),
+            // The table of operations has the rule for a new topic.
+            Operation::ListStreams(_) | Operation::CreateStream(_) => Permission::Login,
             Operation::DescribeStream(_) | Operation::DescribeStreamSummary | Operation::ListShards { .. } => {
                 Permission::Topic(&self.stream, Action::Describe)
             }
@@ -132,16 +147,7 @@ impl Scope {
                 Permission::Topic(&self.stream, Action::Read)
             }
         };
-        if let Err(error) = self.node.access().authorize(&self.client.principal, permission).await {
-            let error = KinesisError::from(error);
-            if error.code == Code::AccessDenied && matches!(operation, Operation::CreateStream(_)) {
-                self.node
-                    .access()
-                    .audit(streams::creation(&self.client, &self.stream, tonic::Code::PermissionDenied))
-                    .await;
-            }
-            return Err(error);
-        }
+        self.node.access().authorize(&self.client.principal, permission).await?;
         match operation {
             Operation::CreateStream(settings) => streams::create(self, settings).await,
             Operation::DescribeStream(page) => streams::describe(self, &page).await,

@@ -5,26 +5,92 @@
 use std::sync::Arc;
 
 use axum::{
-    extract::{FromRequestParts, Path, Request, State},
+    Extension,
+    extract::{FromRequestParts, Path},
     http::{StatusCode, request::Parts},
+    response::{IntoResponse, Response},
 };
 use chrono::{DateTime, SecondsFormat};
-use galoo_node::{
-    ApiKeyScope, Node, NodeError,
-    access::{Permission, Principal},
-};
+use galoo_node::{ApiKeyScope, Node, NodeError, ObjectKind};
 use galoo_proto::{
     admin::{ApiKey, CreateApiKeyRequest},
+    limits::{DESCRIPTION_BYTES_MAX, DISPLAY_NAME_BYTES_MAX, PLAYER_PATH_BYTES_MAX},
     meta::Application,
 };
-use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::error::{AwsError, Reply};
-use crate::{Context, body, json::utf8};
+use super::{error::AwsError, guard::Affected};
+use crate::{
+    Context,
+    body::Body,
+    json::{Json, utf8},
+    openapi::Routes,
+};
+
+pub(super) fn routes() -> Routes {
+    super::group()
+        .post("/applications", create_application, |route| {
+            route
+                .named("createApplication", "Create an application and its game")
+                .accepts::<Labels>(&[r#"{"Name": "RPG", "Description": "The live game"}"#])
+                .returns::<AwsApplication>("The application.")
+                .fails_with(&[409, 504])
+        })
+        .get("/applications", list_applications, |route| {
+            let route = route.named("listApplications", "List the applications");
+            route.returns::<AwsApplications>("All applications.").fails_with(&[504])
+        })
+        .put("/applications/{id}", put_application, |route| {
+            route
+                .named("putApplication", "Replace an application's settings, or make a game an application")
+                .accepts::<Labels>(&[r#"{"Name": "RPG", "PlayerPath": "account.id"}"#])
+                .returns::<AwsApplication>("The application.")
+                .fails_with(&[409, 504])
+        })
+        .get("/applications/{id}", get_application, |route| {
+            let route = route.named("getApplication", "Read an application");
+            route.returns::<AwsApplication>("The application.").fails_with(&[504])
+        })
+        .delete("/applications/{id}", delete_application, |route| {
+            route
+                .named("deleteApplication", "Delete an application and its keys")
+                .about("The game and its events remain. A missing application is no error.")
+                .returns::<Deleted>("The application does not exist any more.")
+                .writes()
+        })
+        .post("/applications/{id}/authorizations", create_key, |route| {
+            route
+                .named("createAuthorization", "Create an ingest key")
+                .accepts::<Labels>(&[r#"{"Name": "android", "Description": "The Android client"}"#])
+                .returns::<AwsCreatedAuthorization>("The authorization and its key.")
+                .fails_with(&[409, 504])
+        })
+        .get("/applications/{id}/authorizations", list_keys, |route| {
+            route
+                .named("listAuthorizations", "List the ingest keys")
+                .returns::<AwsAuthorizations>("The authorizations, or none if the application does not exist.")
+                .fails_with(&[504])
+        })
+        .get("/applications/{id}/authorizations/{key}", get_key, |route| {
+            let route = route.named("getAuthorization", "Read an ingest key");
+            route.returns::<AwsAuthorization>("The authorization.").fails_with(&[504])
+        })
+        .put("/applications/{id}/authorizations/{key}", put_key, |route| {
+            route
+                .named("putAuthorization", "Enable or disable an ingest key")
+                .accepts::<KeyState>(&[r#"{"Enabled": false}"#])
+                .returns::<AwsAuthorization>("The authorization.")
+                .fails_with(&[409, 504])
+        })
+        .delete("/applications/{id}/authorizations/{key}", delete_key, |route| {
+            let route = route.named("deleteAuthorization", "Revoke an ingest key").about("A missing one is no error.");
+            route.returns::<AwsDeletedAuthorization>("The authorization does not exist any more.").writes()
+        })
+}
 
 /// The node, for a management request. Its meta replica has every acknowledged change.
-pub(super) struct Manager(Arc<Node>);
+struct Manager(Arc<Node>);
 
 impl FromRequestParts<Context> for Manager {
     type Rejection = AwsError;
@@ -36,36 +102,33 @@ impl FromRequestParts<Context> for Manager {
     }
 }
 
-/// The body that describes an application or an authorization.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase", expecting = "an object")]
+/// The name and the description of an application or an authorization.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename = "AwsApplicationRequest", rename_all = "PascalCase", expecting = "an object")]
 struct Labels {
+    #[schemars(required, length(min = 1, max = DISPLAY_NAME_BYTES_MAX))]
     name: Option<String>,
+    #[schemars(length(max = DESCRIPTION_BYTES_MAX))]
     description: Option<String>,
-    /// Galoo's extension for applications.
+    /// Only for an application: the dotted path of the player id in `event_data`.
+    #[schemars(length(max = PLAYER_PATH_BYTES_MAX))]
     player_path: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase", expecting = "an object")]
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename = "AwsAuthorizationState", rename_all = "PascalCase", expecting = "an object")]
 struct KeyState {
     enabled: bool,
 }
 
-async fn parse<T: DeserializeOwned>(context: &Context, request: Request) -> Result<T, AwsError> {
-    let principal = request.extensions().get::<Principal>().cloned();
-    let principal = principal
-        .ok_or_else(|| AwsError::new(StatusCode::INTERNAL_SERVER_ERROR, "the request was not authenticated"))?;
-    let bytes = body::read(context, request).await?;
-    // The role may have been revoked while the body arrived.
-    context.service.node()?.access().authorize(&principal, Permission::Operate).await?;
-    serde_json::from_str(utf8(&bytes)?).map_err(|error| {
+fn parse<T: DeserializeOwned>(bytes: &Body) -> Result<T, AwsError> {
+    serde_json::from_str(utf8(bytes)?).map_err(|error| {
         if error.is_data() { AwsError::invalid_parameter(error) } else { AwsError::new(StatusCode::BAD_REQUEST, error) }
     })
 }
 
-async fn parse_labels(context: &Context, request: Request) -> Result<Application, AwsError> {
-    let labels: Labels = parse(context, request).await?;
+fn parse_labels(bytes: &Body) -> Result<Application, AwsError> {
+    let labels: Labels = parse(bytes)?;
     let name = labels.name.filter(|name| !name.is_empty());
     Ok(Application {
         name: name.ok_or_else(|| AwsError::invalid_parameter("Name is missing or empty"))?,
@@ -80,30 +143,107 @@ fn time_text(unix_ms: u64) -> String {
     time.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
-fn application_json(id: &str, application: &Application) -> Value {
-    let mut object = json!({
-        "ApplicationId": id,
-        "ApplicationName": application.name,
-        "Description": application.description,
-        "CreatedAt": time_text(application.created_ms),
-        "UpdatedAt": time_text(application.updated_ms),
-    });
-    if !application.player_path.is_empty() {
-        object["PlayerPath"] = Value::from(application.player_path.as_str());
-    }
-    object
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+struct AwsApplication {
+    application_id: String,
+    application_name: String,
+    description: String,
+    #[schemars(extend("format" = "date-time"))]
+    created_at: String,
+    #[schemars(extend("format" = "date-time"))]
+    updated_at: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    player_path: String,
 }
 
-fn key_json(key: &ApiKey) -> Value {
-    json!({
-        "ApiKeyId": key.id,
-        "ApiKeyName": key.name,
-        "ApiKeyDescription": key.description,
-        "ApplicationId": key.game,
-        "Enabled": key.enabled,
-        "CreatedAt": time_text(key.created_ms),
-        "UpdatedAt": time_text(key.updated_ms),
-    })
+impl AwsApplication {
+    fn of(id: String, application: Application) -> Self {
+        Self {
+            application_id: id,
+            application_name: application.name,
+            description: application.description,
+            created_at: time_text(application.created_ms),
+            updated_at: time_text(application.updated_ms),
+            player_path: application.player_path,
+        }
+    }
+}
+
+impl IntoResponse for AwsApplication {
+    fn into_response(self) -> Response {
+        (Extension(Affected { game: Some(self.application_id.clone()), key: None }), Json(self)).into_response()
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+struct AwsApplications {
+    count: usize,
+    applications: Vec<AwsApplication>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+struct AwsAuthorization {
+    api_key_id: String,
+    api_key_name: String,
+    api_key_description: String,
+    application_id: String,
+    enabled: bool,
+    #[schemars(extend("format" = "date-time"))]
+    created_at: String,
+    #[schemars(extend("format" = "date-time"))]
+    updated_at: String,
+}
+
+impl AwsAuthorization {
+    fn of(key: ApiKey) -> Self {
+        Self {
+            api_key_id: key.id,
+            api_key_name: key.name,
+            api_key_description: key.description,
+            application_id: key.game,
+            enabled: key.enabled,
+            created_at: time_text(key.created_ms),
+            updated_at: time_text(key.updated_ms),
+        }
+    }
+
+    fn affected(&self) -> Extension<Affected> {
+        let key = format!("key {}, {}", self.api_key_id, if self.enabled { "enabled" } else { "disabled" });
+        Extension(Affected { game: Some(self.application_id.clone()), key: Some(key) })
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+struct AwsCreatedAuthorization {
+    #[serde(flatten)]
+    authorization: AwsAuthorization,
+    /// The ingest key. No other response contains it.
+    api_key_value: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+struct AwsAuthorizations {
+    count: usize,
+    authorizations: Vec<AwsAuthorization>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+enum Deleted {
+    #[serde(rename = "Delete successful")]
+    Application,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+struct AwsDeletedAuthorization {
+    #[schemars(extend("enum" = ["Deleted"]))]
+    result: &'static str,
 }
 
 fn application_of(node: &Node, id: &str) -> Result<Application, AwsError> {
@@ -127,96 +267,92 @@ async fn authorization(node: &Node, id: &str, key_id: &str) -> Result<ApiKey, Aw
     key.ok_or_else(|| AwsError::new(StatusCode::NOT_FOUND, format!("application {id:?} has no such authorization")))
 }
 
-pub(super) async fn create_application(
+async fn create_application(
     Manager(node): Manager,
-    State(context): State<Context>,
-    request: Request,
-) -> Result<Reply, AwsError> {
-    let labels = parse_labels(&context, request).await?;
+    Extension(body): Extension<Arc<Body>>,
+) -> Result<impl IntoResponse, AwsError> {
+    let labels = parse_labels(&body)?;
     let (id, application) = node.catalog().create_application(labels).await?;
-    Ok(Reply(application_json(&id, &application)))
+    Ok(AwsApplication::of(id, application))
 }
 
-pub(super) async fn list_applications(Manager(node): Manager) -> Reply {
+async fn list_applications(Manager(node): Manager) -> Json<AwsApplications> {
     let games = node.catalog().games().into_iter();
-    let all: Vec<Value> =
-        games.filter_map(|game| Some(application_json(&game.name, game.application.as_ref()?))).collect();
-    Reply(json!({"Count": all.len(), "Applications": all}))
+    let all: Vec<_> =
+        games.filter_map(|game| Some(AwsApplication::of(game.name.clone(), game.application.clone()?))).collect();
+    Json(AwsApplications { count: all.len(), applications: all })
 }
 
-pub(super) async fn get_application(Manager(node): Manager, Path(id): Path<String>) -> Result<Reply, AwsError> {
-    Ok(Reply(application_json(&id, &application_of(&node, &id)?)))
+async fn get_application(Manager(node): Manager, Path(id): Path<String>) -> Result<impl IntoResponse, AwsError> {
+    Ok(AwsApplication::of(id.clone(), application_of(&node, &id)?))
 }
 
 /// Replaces an application's settings, or makes an existing game an application. The AWS product has no such route.
-pub(super) async fn put_application(
+async fn put_application(
     Manager(node): Manager,
-    State(context): State<Context>,
     Path(id): Path<String>,
-    request: Request,
-) -> Result<Reply, AwsError> {
-    let labels = parse_labels(&context, request).await?;
+    Extension(body): Extension<Arc<Body>>,
+) -> Result<impl IntoResponse, AwsError> {
+    let labels = parse_labels(&body)?;
     let application = node.catalog().register_application(&id, labels).await?;
-    Ok(Reply(application_json(&id, &application)))
+    Ok(AwsApplication::of(id, application))
 }
 
 /// Deletes the registration and its keys. As on AWS, the events remain, and a missing application is no error.
-pub(super) async fn delete_application(Manager(node): Manager, Path(id): Path<String>) -> Result<Reply, AwsError> {
+async fn delete_application(Manager(node): Manager, Path(id): Path<String>) -> Result<impl IntoResponse, AwsError> {
     if node.catalog().application(&id).is_some() {
         node.catalog().deregister_application(&id).await?;
     }
-    Ok(Reply(json!("Delete successful")))
+    Ok(Json(Deleted::Application))
 }
 
-pub(super) async fn create_key(
+async fn create_key(
     Manager(node): Manager,
-    State(context): State<Context>,
     Path(id): Path<String>,
-    request: Request,
-) -> Result<Reply, AwsError> {
-    let Application { name, description, .. } = parse_labels(&context, request).await?;
+    Extension(body): Extension<Arc<Body>>,
+) -> Result<impl IntoResponse, AwsError> {
+    let Application { name, description, .. } = parse_labels(&body)?;
     application_of(&node, &id)?;
     let request = CreateApiKeyRequest { game: id, scope: ApiKeyScope::Ingest.into(), name, description };
     let created = node.catalog().create_api_key(request).await?;
-    let mut object = key_json(&created.key.unwrap_or_default());
-    object["ApiKeyValue"] = Value::from(created.secret);
-    Ok(Reply(object))
+    let authorization = AwsAuthorization::of(created.key.unwrap_or_default());
+    Ok((authorization.affected(), Json(AwsCreatedAuthorization { authorization, api_key_value: created.secret })))
 }
 
-pub(super) async fn list_keys(Manager(node): Manager, Path(id): Path<String>) -> Result<Reply, AwsError> {
-    let all: Vec<Value> = authorizations(&node, &id).await?.iter().map(key_json).collect();
-    Ok(Reply(json!({"Count": all.len(), "Authorizations": all})))
+async fn list_keys(Manager(node): Manager, Path(id): Path<String>) -> Result<impl IntoResponse, AwsError> {
+    let all: Vec<_> = authorizations(&node, &id).await?.into_iter().map(AwsAuthorization::of).collect();
+    Ok(Json(AwsAuthorizations { count: all.len(), authorizations: all }))
 }
 
-pub(super) async fn get_key(
+async fn get_key(
     Manager(node): Manager,
     Path((id, key_id)): Path<(String, String)>,
-) -> Result<Reply, AwsError> {
-    Ok(Reply(key_json(&authorization(&node, &id, &key_id).await?)))
+) -> Result<impl IntoResponse, AwsError> {
+    Ok(Json(AwsAuthorization::of(authorization(&node, &id, &key_id).await?)))
 }
 
-pub(super) async fn put_key(
+async fn put_key(
     Manager(node): Manager,
-    State(context): State<Context>,
     Path((id, key_id)): Path<(String, String)>,
-    request: Request,
-) -> Result<Reply, AwsError> {
-    let state: KeyState = parse(&context, request).await?;
+    Extension(body): Extension<Arc<Body>>,
+) -> Result<impl IntoResponse, AwsError> {
+    let state: KeyState = parse(&body)?;
     authorization(&node, &id, &key_id).await?;
-    Ok(Reply(key_json(&node.catalog().enable_api_key(&id, &key_id, state.enabled).await?)))
+    let changed = AwsAuthorization::of(node.catalog().enable_api_key(&id, &key_id, state.enabled).await?);
+    Ok((changed.affected(), Json(changed)))
 }
 
 /// Revokes a key. As on AWS, a missing authorization is no error.
-pub(super) async fn delete_key(
+async fn delete_key(
     Manager(node): Manager,
     Path((id, key_id)): Path<(String, String)>,
-) -> Result<Reply, AwsError> {
+) -> Result<impl IntoResponse, AwsError> {
     let keys = authorizations(&node, &id).await?;
     if keys.iter().any(|key| key.id == key_id) {
         match node.catalog().revoke_api_key(&id, &key_id).await {
-            Ok(_) | Err(NodeError::UnknownApiKey(_)) => {}
+            Ok(_) | Err(NodeError::NotFound(ObjectKind::ApiKey, _)) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(Reply(json!({"Result": "Deleted"})))
+    Ok(Json(AwsDeletedAuthorization { result: "Deleted" }))
 }

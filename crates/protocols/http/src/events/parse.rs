@@ -5,30 +5,41 @@
 use std::ops::Range;
 
 use galoo_proto::{
-    limits::{BATCH_EVENTS_MAX, EVENT_TIME_UNSET},
+    limits::{
+        BATCH_EVENTS_MAX, EVENT_ID_BYTES_MAX, EVENT_PROPERTIES_MAX, EVENT_TIME_MS_END, EVENT_TIME_UNSET,
+        EVENT_TYPE_BYTES_MAX,
+    },
     validate::Invalid,
     value::Event,
 };
+use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, de::IgnoredAny};
-use serde_json::{Number, value::RawValue};
+use serde_json::{Number, json, value::RawValue};
 
 use crate::{
     error::ApiError,
-    json::{self, List, Object, PlayerId},
+    json::{self, AnyObject, List, Object, PlayerId},
 };
 
 /// The years 2001 to 2286 in Unix seconds. As milliseconds they are in 1970, where retention would delete an event.
 const UNIX_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// An event as a client writes it.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "WriteEvent")]
 pub(crate) struct EventJson<'a> {
+    /// In a write, it may be absent, and must otherwise be the write's player.
     player_id: Option<PlayerId>,
+    #[schemars(length(min = 1, max = EVENT_TYPE_BYTES_MAX))]
     event_type: String,
+    /// If it is null or absent, the node's clock applies. 0, and ten digits, which look like seconds, are rejected.
+    #[schemars(with = "Option<u64>", range(max = EVENT_TIME_MS_END - 1))]
     event_time_ms: Option<Number>,
     #[serde(borrow)]
+    #[schemars(with = "Option<AnyObject>", extend("maxProperties" = EVENT_PROPERTIES_MAX))]
     properties: Option<&'a RawValue>,
+    /// Only in an append. An event that repeats an id within the game's event id window is not stored again.
+    #[schemars(length(max = EVENT_ID_BYTES_MAX))]
     event_id: Option<String>,
 }
 
@@ -60,11 +71,43 @@ fn time_ms(given: &Number) -> Result<i64, ApiError> {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "EventBatch")]
 struct Envelope<T> {
     events: List<T, BATCH_EVENTS_MAX>,
 }
+
+// An event that names its player.
+named_schema!(Object<EventJson<'_>>, "Event", |generator| {
+    let mut schema = EventJson::json_schema(generator);
+    schema.insert("required".to_owned(), json!(["player_id", "event_type"]));
+    schema
+});
+
+// The `allOf` is for generators whose code does not compile if an alternative is a plain array.
+named_schema!(Elements, "EventArray", |generator| json_schema!({
+    "description": "A generated client should send an `EventBatch` instead.",
+    "allOf": [
+        {"type": "array", "items": generator.subschema_for::<Object<EventJson<'_>>>()},
+        {"maxItems": BATCH_EVENTS_MAX},
+    ],
+}));
+
+struct Elements;
+
+// `properties` has the purpose that `openapi::Union` describes.
+named_schema!(Parsed, "AppendRequest", |generator| {
+    let event = generator.subschema_for::<Object<EventJson<'_>>>();
+    json_schema!({
+        "description": "One event, an array of events, or an object with `events`.",
+        "properties": {
+            "player_id": generator.subschema_for::<PlayerId>(),
+            "event_type": {"type": "string"},
+            "events": {"type": "array", "items": event},
+        },
+        "oneOf": [event, generator.subschema_for::<Elements>(), generator.subschema_for::<Envelope<Object<EventJson<'_>>>>()],
+    })
+});
 
 /// Any object, which is a batch if it has the member `events`.
 #[derive(Deserialize)]

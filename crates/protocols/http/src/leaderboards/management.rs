@@ -1,74 +1,117 @@
-//! Declares, lists and drops leaderboards, and removes players from them. Changes are audited as over gRPC.
+//! Declares, lists and drops leaderboards, and removes players from them.
 
-use axum::{
-    Router,
-    extract::{Path, RawQuery, Request, State, rejection::PathRejection},
-    response::Response,
-    routing::{get, post, put},
-};
-use galoo_node::access::{Action, AuditEntry};
+use galoo_operations::Operation;
 use galoo_proto::{
-    admin::{LeaderboardStatus, RemoveLeaderboardEntriesRequest},
+    admin::{
+        DeclareLeaderboardRequest, DropLeaderboardRequest, LeaderboardStatus, ListLeaderboardsRequest,
+        RemoveLeaderboardEntriesRequest,
+    },
+    leaderboard::{PERIODS_RETAINED_MAX, SEASON_MS_MIN},
+    limits::FAMILY_BYTES_MAX,
     value::{
         Leaderboard,
         leaderboard::{Mode, Order, Period},
     },
 };
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::{
-    Context,
-    access::{Caller, Post, admit_read, authorize},
-    audit::Audited,
+    admin::Admin,
     error::ApiError,
-    json::{self, PlayerId},
-    query::Query,
+    json::{self, Json, PlayerId},
+    openapi::{Routes, foreign},
 };
 
-pub(super) fn routes() -> Router<Context> {
-    Router::new()
-        .route("/v1/games/{game}/leaderboards", get(list))
-        .route("/v1/games/{game}/leaderboards/{name}", put(declare).delete(drop_leaderboard))
-        .route("/v1/games/{game}/leaderboards/{name}/remove", post(remove))
+pub(super) fn routes() -> Routes {
+    Routes::tagged("Leaderboards")
+        .get("/v1/games/{game}/leaderboards", list, |route| {
+            let route = route.named("listLeaderboards", "List a game's leaderboards");
+            route.returns::<Leaderboards>("The leaderboards, sorted by name.")
+        })
+        .put("/v1/games/{game}/leaderboards/{name}", declare, |route| {
+            route
+                .named("declareLeaderboard", "Create a leaderboard, unless it exists with an equal definition")
+                .about("Waits up to ten seconds for `ready`. Another definition under this name is a 409.")
+                .accepts::<DefinitionJson>(&[r#"{"family": "scores", "qualifier": "arena"}"#])
+                .returns::<foreign::LeaderboardStatus>("The leaderboard.")
+                .fails_with(&[409])
+                .writes()
+        })
+        .delete("/v1/games/{game}/leaderboards/{name}", drop_leaderboard, |route| {
+            let route = route.named("dropLeaderboard", "Drop a leaderboard with all its periods, but keep its cells");
+            route.returns::<DroppedLeaderboard>("The leaderboard is dropped.").writes()
+        })
+        .post("/v1/games/{game}/leaderboards/{name}/remove", remove, |route| {
+            route
+                .named("removeLeaderboardEntries", "Remove a player from one or all periods")
+                .about(
+                    "The player's cells remain. A later write of the score starts a new entry in the current period.",
+                )
+                .accepts::<LeaderboardRemoval>(&[r#"{"player_id": "eve", "all_periods": true}"#])
+                .returns::<RemovedEntries>("The number of removed entries.")
+                .writes()
+        })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "LeaderboardDefinition")]
 struct DefinitionJson {
+    /// The family of the score's cell.
+    #[schemars(length(min = 1, max = FAMILY_BYTES_MAX))]
     family: String,
+    /// The qualifier of the score's cell. Required, except with `partition_by_qualifier`.
     qualifier: Option<String>,
+    /// The default is `best`.
     mode: Option<ModeJson>,
+    /// The default is `desc`.
     order: Option<OrderJson>,
+    /// Null means one ranking for all time.
     period: Option<PeriodJson>,
+    /// The start of the first season.
     season_start_ms: Option<i64>,
+    /// The length of each season.
+    #[schemars(range(min = SEASON_MS_MIN))]
     season_length_ms: Option<u64>,
+    /// Includes the current period. The default is 10.
+    #[schemars(range(max = PERIODS_RETAINED_MAX))]
     periods_retained: Option<u32>,
+    /// The family of the cell whose value is a player's partition.
     partition_family: Option<String>,
+    /// The qualifier of that cell.
     partition_qualifier: Option<String>,
+    /// Every cell of `family` is a score, and its qualifier is the partition.
     partition_by_qualifier: Option<bool>,
+    /// The family of the cell that each score that counts copies to its entry.
     metadata_family: Option<String>,
+    /// The qualifier of that cell. The default is that of the score.
     metadata_qualifier: Option<String>,
+    /// Stores one event for each period, once its result is final.
     end_events: Option<bool>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum ModeJson {
+#[schemars(inline)]
+pub(crate) enum ModeJson {
     Best,
     Latest,
     Sum,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum OrderJson {
+#[schemars(inline)]
+pub(crate) enum OrderJson {
     Desc,
     Asc,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum PeriodJson {
+#[schemars(inline)]
+pub(crate) enum PeriodJson {
     Daily,
     Weekly,
     Monthly,
@@ -114,98 +157,70 @@ impl DefinitionJson {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RemovalJson {
+struct LeaderboardRemoval {
     player_id: PlayerId,
+    /// Selects the period that contains this time. The default is the current period.
     at_ms: Option<i64>,
+    /// Selects all periods. Not allowed with `at_ms`.
     all_periods: Option<bool>,
+    /// Selects one partition. The default is all.
     partition: Option<String>,
 }
 
-fn status_json(status: LeaderboardStatus) -> serde_json::Value {
+#[derive(Serialize, JsonSchema)]
+struct Leaderboards {
+    #[schemars(with = "Vec<foreign::LeaderboardStatus>")]
+    leaderboards: Vec<Value>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DroppedLeaderboard {
+    dropped: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RemovedEntries {
+    removed: u64,
+}
+
+fn status_json(status: LeaderboardStatus) -> Value {
     let mut object = status.leaderboard.unwrap_or_default().to_json();
     object["ready"] = status.ready.into();
     object
 }
 
-async fn list(
-    State(context): State<Context>,
-    path: Result<Path<String>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path(game) = path?;
-    admit_read(&context, &caller, &game).await?;
-    Query::parse(query.as_deref()).finish()?;
-    let statuses = context.service.node()?.catalog().leaderboards(&game).await?;
-    let leaderboards = json::array(statuses.into_iter().map(|status| status_json(status).to_string()));
-    Ok(json::response(format!(r#"{{"leaderboards":{leaderboards}}}"#)))
+async fn list(admin: Admin) -> Result<Json<Leaderboards>, ApiError> {
+    let request = ListLeaderboardsRequest { game: admin.game.clone() };
+    Ok(Json(Leaderboards {
+        leaderboards: admin.run(request).await?.leaderboards.into_iter().map(status_json).collect(),
+    }))
 }
 
-async fn declare(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let Path((game, name)) = path?;
-    let audited = Audited { context: &context, action: "declare_leaderboard", game: &game };
-    let caller = Caller::of(&request)?;
-    let accepted = Post::accept(&context, &game, Action::Define, request).await;
-    let post = audited.admit(&caller, &name, accepted).await?;
-    let definition = json::parse::<DefinitionJson>(&post.body)?.into_definition(name.clone());
-
-    let catalog = context.service.node()?.catalog().clone();
-    let of_game = game.clone();
-    let change = async move { catalog.declare_leaderboard(&of_game, definition).await };
-    let declared = audited.run(post.client, name, change).await?;
+async fn declare(mut admin: Admin) -> Result<Json<Value>, ApiError> {
+    let leaderboard = Some(Leaderboard { name: admin.name.clone(), ..Leaderboard::default() });
+    let mut request = DeclareLeaderboardRequest { game: admin.game.clone(), leaderboard, must_be_new: false };
+    let definition: DefinitionJson = json::parse(&admin.body(request.rule()).await?)?;
+    request.leaderboard = Some(definition.into_definition(admin.name.clone()));
+    let declared = admin.run(request).await?;
     let mut object = status_json(declared.status.unwrap_or_default());
     object["created"] = declared.created.into();
-    Ok(json::response(object.to_string()))
+    Ok(Json(object))
 }
 
-async fn drop_leaderboard(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    RawQuery(query): RawQuery,
-    caller: Caller,
-) -> Result<Response, ApiError> {
-    let Path((game, name)) = path?;
-    let audited = Audited { context: &context, action: "drop_leaderboard", game: &game };
-    let authorized = authorize(&context, &caller, &game, Action::Define).await;
-    let client = audited.admit(&caller, &name, authorized).await?;
-    Query::parse(query.as_deref()).finish()?;
-
-    let catalog = context.service.node()?.catalog().clone();
-    let of_game = game.clone();
-    let dropped = name.clone();
-    audited.run(client, name.clone(), async move { catalog.drop_leaderboard(&of_game, &dropped).await }).await?;
-    Ok(json::response(format!(r#"{{"dropped":{}}}"#, json::string(&name))))
+async fn drop_leaderboard(admin: Admin) -> Result<Json<DroppedLeaderboard>, ApiError> {
+    let (game, name) = (admin.game.clone(), admin.name.clone());
+    admin.run(DropLeaderboardRequest { game, name: name.clone() }).await?;
+    Ok(Json(DroppedLeaderboard { dropped: name }))
 }
 
-async fn remove(
-    State(context): State<Context>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let Path((game, leaderboard)) = path?;
-    let audited = Audited { context: &context, action: "remove_leaderboard_entries", game: &game };
-    let caller = Caller::of(&request)?;
-    let accepted = Post::accept(&context, &game, Action::Write, request).await;
-    let post = audited.admit(&caller, &leaderboard, accepted).await?;
-    let RemovalJson { player_id, at_ms, all_periods, partition } = json::parse(&post.body)?;
-    let removal = RemoveLeaderboardEntriesRequest {
-        game: game.clone(),
-        leaderboard,
-        player_id: player_id.0,
-        at_ms,
-        all_periods: all_periods.unwrap_or_default(),
-        partition,
-    };
-
-    let detail = AuditEntry::leaderboard_removal(&removal);
-    let writes = context.service.node()?.writes().clone();
-    let change = async move { writes.remove_leaderboard_entries(removal).await };
-    let removed = audited.run(post.client, detail, change).await?;
-    Ok(json::response(format!(r#"{{"removed":{removed}}}"#)))
+async fn remove(mut admin: Admin) -> Result<Json<RemovedEntries>, ApiError> {
+    let (game, leaderboard) = (admin.game.clone(), admin.name.clone());
+    let request = RemoveLeaderboardEntriesRequest { game, leaderboard, ..Default::default() };
+    let bytes = admin.body(request.rule().audited(&request.leaderboard)).await?;
+    let LeaderboardRemoval { player_id: PlayerId(player_id), at_ms, all_periods, partition } = json::parse(&bytes)?;
+    let all_periods = all_periods.unwrap_or_default();
+    let response = admin.run(RemoveLeaderboardEntriesRequest { player_id, at_ms, all_periods, partition, ..request });
+    Ok(Json(RemovedEntries { removed: response.await?.removed }))
 }

@@ -5,53 +5,70 @@
 
 use galoo_proto::{
     data::TransactRequest,
-    limits::{BATCH_EVENTS_MAX, INVARIANTS_MAX, MUTATIONS_MAX, TRANSACTION_WRITES_MAX},
+    limits::{
+        BATCH_EVENTS_MAX, EVENT_TIME_MS_END, EXPIRES_AT_MS_MIN, FAMILY_BYTES_MAX, INVARIANTS_MAX, MUTATIONS_MAX,
+        QUALIFIER_BYTES_MAX, TRANSACTION_WRITES_MAX, TTL_MS_MAX,
+    },
     value::{IntRange, ListAppend, Mutation, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test},
 };
+use schemars::{JsonSchema, Schema};
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde_json::json;
 
 use crate::{
     error::ApiError,
     events::parse::EventJson,
     json::{self, List, PlayerId},
-    value::{self, UNIT},
+    openapi::Union,
+    value::{self, Given, UNIT, Version},
 };
 
 type InvariantNames = List<String, INVARIANTS_MAX>;
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct MutateJson<'a> {
+/// It needs at least one precondition, mutation or event.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "MutateRequest")]
+pub(super) struct MutateJson<'a> {
     #[serde(default, borrow)]
     preconditions: List<PreconditionJson<'a>, MUTATIONS_MAX>,
     #[serde(default, borrow)]
     mutations: List<MutationJson<'a>, MUTATIONS_MAX>,
     #[serde(default, borrow)]
     events: List<EventJson<'a>, BATCH_EVENTS_MAX>,
+    /// Lets conserved sums grow.
     source: Option<bool>,
+    /// Lets conserved sums shrink.
     sink: Option<bool>,
+    /// Lets only the sums of these invariants grow.
     #[serde(default)]
     sources: InvariantNames,
+    /// Lets only the sums of these invariants shrink.
     #[serde(default)]
     sinks: InvariantNames,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TransactionJson<'a> {
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "TransactionRequest")]
+pub(super) struct TransactionJson<'a> {
+    /// Writes to at most 256 players.
     #[serde(borrow)]
+    #[schemars(length(min = 1))]
     writes: List<WriteJson<'a>, TRANSACTION_WRITES_MAX>,
+    /// Lets conserved sums grow.
     source: Option<bool>,
+    /// Lets conserved sums shrink.
     sink: Option<bool>,
+    /// Lets only the sums of these invariants grow.
     #[serde(default)]
     sources: InvariantNames,
+    /// Lets only the sums of these invariants shrink.
     #[serde(default)]
     sinks: InvariantNames,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+/// It needs at least one precondition, mutation or event.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "Write")]
 struct WriteJson<'a> {
     player_id: PlayerId,
     #[serde(default, borrow)]
@@ -62,30 +79,41 @@ struct WriteJson<'a> {
     events: List<EventJson<'a>, BATCH_EVENTS_MAX>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+/// A change of a cell, a family or the row.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "Mutation")]
+#[schemars(transform = mutation_forms)]
 struct MutationJson<'a> {
     op: MutationOp,
+    #[schemars(length(min = 1, max = FAMILY_BYTES_MAX))]
     family: Option<String>,
+    #[schemars(length(min = 1, max = QUALIFIER_BYTES_MAX))]
     qualifier: Option<String>,
     #[serde(default, borrow, deserialize_with = "json::present")]
-    value: Option<&'a RawValue>,
+    value: Option<Given<'a>>,
     #[serde(default, deserialize_with = "value::integer")]
     floor: Option<i64>,
     #[serde(default, deserialize_with = "value::integer")]
     ceiling: Option<i64>,
+    /// Stops at a bound instead of failing.
     clamp: Option<bool>,
+    /// The cell's time to live.
     #[serde(default, deserialize_with = "value::integer")]
+    #[schemars(range(max = TTL_MS_MAX))]
     ttl_ms: Option<u64>,
+    /// The expiry time, instead of `ttl_ms`.
     #[serde(default, deserialize_with = "value::integer")]
+    #[schemars(range(min = EXPIRES_AT_MS_MIN, max = EVENT_TIME_MS_END - 1))]
     expires_at_ms: Option<u64>,
+    /// An existing cell keeps its expiry, which a mutation otherwise replaces.
     keep_expiry: Option<bool>,
     #[serde(default, deserialize_with = "value::integer")]
     max_elements: Option<u32>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 enum MutationOp {
     Put,
     Delete,
@@ -100,14 +128,19 @@ enum MutationOp {
     DeleteRow,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+/// Without `family` and `qualifier`, it tests the whole row. `min` and `max` are inclusive.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename = "Precondition")]
+#[schemars(transform = precondition_forms)]
 struct PreconditionJson<'a> {
     op: PreconditionOp,
+    #[schemars(length(min = 1, max = FAMILY_BYTES_MAX))]
     family: Option<String>,
+    #[schemars(length(min = 1, max = QUALIFIER_BYTES_MAX))]
     qualifier: Option<String>,
     #[serde(default, borrow, deserialize_with = "json::present")]
-    value: Option<&'a RawValue>,
+    value: Option<Given<'a>>,
+    #[schemars(with = "Option<Version>")]
     version: Option<String>,
     #[serde(default, deserialize_with = "value::integer")]
     min: Option<i64>,
@@ -115,8 +148,9 @@ struct PreconditionJson<'a> {
     max: Option<i64>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 enum PreconditionOp {
     Equals,
     Absent,
@@ -124,6 +158,51 @@ enum PreconditionOp {
     Version,
     Within,
 }
+
+fn mutation_forms(schema: &mut Schema) {
+    let (cell, expiry) = (["family", "qualifier", "value"], ["ttl_ms", "expires_at_ms", "keep_expiry"]);
+    Union::of(schema, "op")
+        .or("ValueMutation", &["put", "set_add", "set_remove", "min", "max", "merge_patch"], &cell, &expiry)
+        .or("IncrementMutation", &["increment"], &cell, &[["floor", "ceiling", "clamp"], expiry].concat())
+        .with_value(json!({"type": "integer", "format": "int64"}))
+        .or("AppendMutation", &["append"], &cell, &[&["max_elements"][..], &expiry].concat())
+        .or("DeleteMutation", &["delete"], &cell[..2], &[])
+        .or("DeleteFamilyMutation", &["delete_family"], &["family"], &[])
+        .or("DeleteRowMutation", &["delete_row"], &[], &[])
+        .discriminate();
+}
+
+fn precondition_forms(schema: &mut Schema) {
+    let cell = ["family", "qualifier"];
+    Union::of(schema, "op")
+        .or("EqualsPrecondition", &["equals"], &["family", "qualifier", "value"], &[])
+        .or("WithinPrecondition", &["within"], &cell, &["min", "max"])
+        .or("PresencePrecondition", &["absent", "exists"], &[], &cell)
+        .or("VersionPrecondition", &["version"], &["version"], &cell)
+        .discriminate();
+}
+
+pub(super) const MUTATION_EXAMPLES: [&str; 4] = [
+    r#"{"mutations": [{"op": "put", "family": "wallet", "qualifier": "gold", "value": 100},
+        {"op": "put", "family": "scores", "qualifier": "arena", "value": 120}]}"#,
+    r#"{"mutations": [{"op": "min", "family": "stats", "qualifier": "lap", "value": 31.5},
+        {"op": "increment", "family": "stats", "qualifier": "energy", "value": 30, "ceiling": 20, "clamp": true},
+        {"op": "merge_patch", "family": "stats", "qualifier": "options", "value": {"music": false}}]}"#,
+    r#"{"preconditions": [{"op": "within", "family": "wallet", "qualifier": "gold", "min": 10}],
+        "mutations": [{"op": "increment", "family": "wallet", "qualifier": "gold", "value": -10, "keep_expiry": true},
+            {"op": "set_add", "family": "items", "qualifier": "owned", "value": "sword", "ttl_ms": 86400000},
+            {"op": "append", "family": "items", "qualifier": "recent", "value": "sword", "max_elements": 20}],
+        "events": [{"event_type": "purchase"}], "sink": true}"#,
+    r#"{"preconditions": [{"op": "exists"}, {"op": "version", "family": "quests", "qualifier": "open", "version": "0"}],
+        "mutations": [{"op": "delete", "family": "items", "qualifier": "owned"},
+            {"op": "delete_family", "family": "quests"}]}"#,
+];
+
+pub(super) const TRANSACTION_EXAMPLE: &str = r#"{"writes": [
+    {"player_id": "ann",
+        "mutations": [{"op": "increment", "family": "wallet", "qualifier": "gold", "value": -30, "floor": 0}]},
+    {"player_id": "bob", "events": [{"event_type": "gift"}],
+        "mutations": [{"op": "increment", "family": "wallet", "qualifier": "gold", "value": 30}]}]}"#;
 
 /// Parses the body of a mutation of one player.
 pub(super) fn mutation_request(game: String, player: String, body: &[u8]) -> Result<TransactRequest, ApiError> {
@@ -166,13 +245,13 @@ fn write(given: WriteJson<'_>) -> Result<PlayerWrite, ApiError> {
 }
 
 /// Takes the field `value`, which must be present.
-fn take_value(field: &mut Option<&RawValue>) -> Result<Value, ApiError> {
-    value::decode(field.take().ok_or_else(|| ApiError::invalid("value is missing"))?)
+fn take_value(field: &mut Option<Given<'_>>) -> Result<Value, ApiError> {
+    field.take().ok_or_else(|| ApiError::invalid("value is missing"))?.decode()
 }
 
 /// Fails if `value` or one of the other fields is still set after its `op` has taken the fields that it uses.
-fn check_unused(value: Option<&RawValue>, others: &[(&str, bool)]) -> Result<(), ApiError> {
-    let value = [("value", value.is_some_and(|raw| raw.get() != "null"))];
+fn check_unused(value: Option<Given<'_>>, others: &[(&str, bool)]) -> Result<(), ApiError> {
+    let value = [("value", value.is_some_and(|raw| !raw.is_null()))];
     match value.iter().chain(others).find(|(_, is_set)| *is_set) {
         Some((name, _)) => Err(ApiError::invalid(format!("{name} does not apply to this op"))),
         None => Ok(()),

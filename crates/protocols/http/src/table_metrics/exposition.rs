@@ -5,11 +5,10 @@
 
 use std::{borrow::Cow, collections::HashSet};
 
-use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::error::ApiError;
+use crate::error::{ApiError, ErrorCode};
 
 /// Maximum series of a scrape, counted as rows times value columns.
 pub(super) const SERIES_MAX: usize = 10_000;
@@ -58,9 +57,8 @@ pub(super) fn check_name(noun: &str, name: &str) -> Result<(), ApiError> {
 /// Encodes the JSON text of a result. `labels` names the columns that are labels whatever their type.
 pub(super) fn encode(game: &str, table: &str, labels: &[String], result: &str) -> Result<String, ApiError> {
     check_size(result.len())?;
-    let Table { columns, rows } = serde_json::from_str(result).map_err(|error| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", format!("invalid SQL result: {error}"))
-    })?;
+    let Table { columns, rows } = serde_json::from_str(result)
+        .map_err(|error| ApiError::new(ErrorCode::Internal, format!("invalid SQL result: {error}")))?;
     let roles = Roles::of(&columns, labels)?;
     if rows.len() * roles.values.len() > SERIES_MAX {
         return Err(ApiError::invalid(format!(

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use galoo_node::{
-    Node, NodeError, blocking,
+    Node, NodeError, ObjectKind, blocking,
     service::{RowConsistency, RowSnapshot},
 };
 use galoo_proto::{
@@ -212,7 +212,7 @@ pub(super) async fn scan_heads(node: &Arc<Node>, tokens: TokenRange) -> Result<V
     let (mut heads, mut next) = (Vec::new(), Some(Token(tokens.start)));
     while let Some(from) = next {
         let page = match timed(node.reads().scan_family(SYSTEM_GAME, HEAD_FAMILY, from, PAGE_ROWS)).await {
-            Err(Failure::Node(NodeError::UnknownGame(_))) => break,
+            Err(Failure::Node(NodeError::NotFound(ObjectKind::Game, _))) => break,
             page => page?,
         };
         for (player, cell) in &page.cells {

@@ -5,7 +5,7 @@ mod game_metrics;
 use std::collections::BTreeSet;
 
 use datafusion::sql::sqlparser::ast::SelectItem;
-use galoo_node::NodeError;
+use galoo_node::{NodeError, ObjectKind};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{meta::ViewDefinition, rollup::Rollup, topic::SYSTEM_GAME};
 use galoo_query::{
@@ -48,7 +48,7 @@ impl NodeSql {
     /// Implements [`crate::SqlBackend::define`].
     pub(super) async fn define_any(&self, game: &str, ddl: &Ddl) -> Result<Defined, SqlError> {
         if game == SYSTEM_GAME {
-            return Err(sql_error(&NodeError::UnknownGame(game.to_owned())));
+            return Err(sql_error(&NodeError::NotFound(ObjectKind::Game, game.to_owned())));
         }
         let mut warnings = Warnings::new();
         let tag = match ddl.clone() {
@@ -73,20 +73,20 @@ impl NodeSql {
             Statement::Create { rollup, if_not_exists } => {
                 let planned = self.plan_rollup(game, &rollup, false, warnings).await?;
                 let created = self.node.catalog().create_rollup(game, planned).await;
-                passed(created, |error| if_not_exists && matches!(error, NodeError::RollupExists(_)))?;
+                passed(created, |error| if_not_exists && matches!(error, NodeError::Exists(ObjectKind::Rollup, _)))?;
                 Ok("CREATE ROLLUP")
             }
             Statement::Alter { name, added, if_exists } => {
                 match self.node.catalog().rollup(game, &name).await.map_err(|error| sql_error(&error))? {
                     Some(rollup) => self.alter_rollup(game, &rollup, &added, warnings).await?,
                     None if if_exists => {}
-                    None => return Err(sql_error(&NodeError::UnknownRollup(name))),
+                    None => return Err(sql_error(&NodeError::NotFound(ObjectKind::Rollup, name))),
                 }
                 Ok("ALTER ROLLUP")
             }
             Statement::Drop { name, if_exists } => {
                 let dropped = self.node.catalog().drop_rollup(game, &name).await;
-                passed(dropped, |error| if_exists && matches!(error, NodeError::UnknownRollup(_)))?;
+                passed(dropped, |error| if_exists && matches!(error, NodeError::NotFound(ObjectKind::Rollup, _)))?;
                 Ok("DROP ROLLUP")
             }
         }
@@ -164,7 +164,7 @@ impl NodeSql {
                 // The statement must not miss a view, even if the meta group is slow.
                 self.node.catalog().sync_catalog().await.map_err(|error| sql_error(&error))?;
                 if self.node.meta().game(game).is_none() {
-                    return Err(sql_error(&NodeError::UnknownGame(game.to_owned())));
+                    return Err(sql_error(&NodeError::NotFound(ObjectKind::Game, game.to_owned())));
                 }
                 let mut existing = Definitions::of(&self.node, game);
                 if let Some(edit) = existing.drop_views(names, if_exists, cascade)? {

@@ -33,7 +33,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use galoo_lake::{Error, PROPERTY, Removal, Table, days_at_once};
-use galoo_node::{NodeError, blocking, periodic_table};
+use galoo_node::{NodeError, ObjectKind, blocking, periodic_table};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{ClusterVersion, GameId, Hlc, peer::ShardSeqs};
 use galoo_query::EventsTable;
@@ -181,7 +181,7 @@ impl NodeSql {
         let shards = snapshot.shards.clone();
         let router = self.node.local().router();
         let record = router.game(game).filter(|_| !shards.is_empty());
-        let record = record.ok_or_else(|| sql_error(&NodeError::UnknownGame(game.to_owned())))?;
+        let record = record.ok_or_else(|| sql_error(&NodeError::NotFound(ObjectKind::Game, game.to_owned())))?;
         let cluster = self.node.identity().cluster_id.clone();
         let game_id = record.record.id;
         let new = Published { cluster, game: game_id, ..Published::default() };

@@ -17,7 +17,7 @@ use datafusion::{
     prelude::SessionContext,
 };
 use futures::{FutureExt, future::BoxFuture};
-use galoo_node::{CapacityError, Node, NodeError, service::end_of_millisecond};
+use galoo_node::{CapacityError, Node, NodeError, ObjectKind, service::end_of_millisecond};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     access::{ChangeAccessRequest, change_access_request::Change},
@@ -71,7 +71,7 @@ impl NodeSql {
     /// Creates the backend from the node, the shared query engine, the activity registry and the query limits.
     pub fn new(node: Arc<Node>, engine: Arc<Engine>, activity: Arc<Activity>, limits: &QueryConfig) -> Self {
         let running_max = limits.running_max;
-        let copies = limits.copies.clone();
+        let copies = node.config().export_dir.clone();
         crate::write::limit_memory(node.local().memory_budget());
         let limiter = node.clone();
         let share = Share::new(move || limiter.local().query_cpu_percent());
@@ -114,29 +114,19 @@ pub(crate) fn sql_error(error: &NodeError) -> SqlError {
         NodeError::Unauthenticated(_) => sqlstate::INVALID_AUTHORIZATION_SPECIFICATION,
         NodeError::PermissionDenied(_) => DENIED,
         NodeError::RateLimited { .. } => sqlstate::CONFIGURATION_LIMIT_EXCEEDED,
-        NodeError::UnknownGame(_) => sqlstate::INVALID_CATALOG_NAME,
-        NodeError::RollupExists(_) | NodeError::TableExists(_) => sqlstate::DUPLICATE_TABLE,
-        NodeError::UnknownRollup(_)
-        | NodeError::UnknownView(_)
-        | NodeError::UnknownFamily(_)
-        | NodeError::UnknownProperty(_) => sqlstate::UNDEFINED_TABLE,
-        NodeError::UnknownUser(_) | NodeError::UnknownApiKey(_) => sqlstate::UNDEFINED_OBJECT,
-        NodeError::UserExists(_) | NodeError::IndexExists(_) => sqlstate::DUPLICATE_OBJECT,
-        NodeError::UnknownIndex(_) => sqlstate::UNDEFINED_OBJECT,
-        NodeError::UnknownLeaderboard(_) | NodeError::UnknownTopic(_) | NodeError::UnknownPipe { .. } => {
-            sqlstate::UNDEFINED_OBJECT
+        NodeError::NotFound(ObjectKind::Game, _) => sqlstate::INVALID_CATALOG_NAME,
+        NodeError::NotFound(ObjectKind::Rollup | ObjectKind::View | ObjectKind::Family | ObjectKind::Property, _) => {
+            sqlstate::UNDEFINED_TABLE
         }
-        NodeError::LeaderboardDiffers { .. } => sqlstate::DUPLICATE_OBJECT,
-        NodeError::LeaderboardExists(_) | NodeError::TopicExists(_) | NodeError::PipeExists(_) => {
-            sqlstate::DUPLICATE_OBJECT
-        }
+        NodeError::NotFound(..) => sqlstate::UNDEFINED_OBJECT,
+        NodeError::Exists(ObjectKind::Rollup | ObjectKind::Table, _) => sqlstate::DUPLICATE_TABLE,
+        NodeError::Exists(..) | NodeError::LeaderboardDiffers { .. } => sqlstate::DUPLICATE_OBJECT,
         NodeError::HasDependents { .. } => sqlstate::DEPENDENT_OBJECTS_STILL_EXIST,
         NodeError::Invalid(_)
         | NodeError::InvalidRequest(_)
         | NodeError::ObjectMissing(_)
         | NodeError::ObjectExists(_)
-        | NodeError::InvalidState(_)
-        | NodeError::GameExists(_) => sqlstate::INVALID_PARAMETER_VALUE,
+        | NodeError::InvalidState(_) => sqlstate::INVALID_PARAMETER_VALUE,
         NodeError::EventsReplaced(_) => sqlstate::SERIALIZATION_FAILURE,
         NodeError::Internal(_) | NodeError::Panicked => sqlstate::INTERNAL_ERROR,
         NodeError::ResourceExhausted(CapacityError::Disk(_)) => sqlstate::DISK_FULL,
@@ -252,7 +242,7 @@ impl NodeSql {
                 self.node.catalog().set_user(&name, &password.verifier(), Some(true), false).await
             }
             UserChange::Drop { name, if_exists } => match self.node.catalog().drop_user(&name).await {
-                Err(NodeError::UnknownUser(_)) if if_exists => Ok(()),
+                Err(NodeError::NotFound(ObjectKind::User, _)) if if_exists => Ok(()),
                 dropped => dropped,
             },
             UserChange::Grant(to, grant) => {
@@ -389,10 +379,6 @@ impl SqlBackend for NodeSql {
 
     fn dir(&self, target: &str) -> Result<(Arc<dyn ObjectStore>, Path), SqlError> {
         destinations::open(target, &self.copies).map(|dir| (dir.store, dir.path))
-    }
-
-    fn destination(&self, target: &str) -> String {
-        destinations::normalized(target, &self.copies)
     }
 
     forward_async!(

@@ -1,6 +1,6 @@
 //! Executes the statements about topics, sources, sinks and alerts.
 
-use galoo_node::NodeError;
+use galoo_node::{NodeError, ObjectKind};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{
     DropPipeRequest, Pipe, PipeKind, SetPipePausedRequest, Sink, pipe::Definition, sink::Destination,
@@ -40,7 +40,7 @@ impl NodeSql {
                 let definition = Some(definition);
                 let pipe = Pipe { game: game_name, name: name.clone(), definition, ..Pipe::default() };
                 return match galoo_pipes::create(node, pipe).await {
-                    Err(NodeError::PipeExists(_))
+                    Err(NodeError::Exists(ObjectKind::Pipe(_), _))
                         if *is_conditional && self.stored_pipe(game, *kind, name).await?.is_some() =>
                     {
                         Ok(())
@@ -62,7 +62,7 @@ impl NodeSql {
                     parse::pipes::alter(&mut pipe.definition, options.clone())?;
                     galoo_pipes::alter(node, pipe).await
                 }
-                None => Err(NodeError::UnknownPipe { kind: kind.noun(), name: name.clone() }),
+                None => Err(NodeError::NotFound(ObjectKind::Pipe(*kind), name.clone())),
             },
             Action::Drop(kind) => {
                 let game = game.to_owned();
@@ -72,11 +72,11 @@ impl NodeSql {
             }
         };
         match changed {
-            Err(NodeError::TopicExists(_) | NodeError::UnknownTopic(_) | NodeError::UnknownPipe { .. })
-                if *is_conditional =>
-            {
-                Ok(())
-            }
+            Err(
+                NodeError::Exists(ObjectKind::Topic, _)
+                | NodeError::NotFound(ObjectKind::Topic, _)
+                | NodeError::NotFound(ObjectKind::Pipe(_), _),
+            ) if *is_conditional => Ok(()),
             changed => changed.map_err(|error| sql_error(&error)),
         }
     }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use datafusion::sql::sqlparser::tokenizer::Token;
+use galoo_operations::{Operation, Rule, statements};
+use galoo_proto::admin::{DeclareEntityKindRequest, DropEntityKindRequest};
 use galoo_query::{Ddl, entity_kinds, limits, metrics, rollup};
 
 use super::{Kind, Tokens, unsupported};
@@ -37,20 +39,20 @@ pub(super) fn parse(words: Tokens<'_>) -> Result<Kind, SqlError> {
 }
 
 impl Define {
-    /// Returns the action and the detail of the statement's audit entry.
-    pub(crate) fn audit(&self) -> (String, String) {
+    /// Returns the statement's rule in a session of `game`.
+    pub(crate) fn rule(&self, game: &str) -> Rule {
         let object = match &self.ddl {
             Ddl::Metrics(_) => "game_metrics",
             Ddl::View(..) => "view",
             Ddl::Rollup(_) => "rollup",
             Ddl::EntityKind(entity_kinds::Statement::Create { kind, .. }) => {
-                return ("declare_entity_kind".to_owned(), kind.name.clone());
+                return DeclareEntityKindRequest { game: game.to_owned(), kind: Some(kind.clone()) }.rule();
             }
             Ddl::EntityKind(entity_kinds::Statement::Drop { name, .. }) => {
-                return ("drop_entity_kind".to_owned(), name.clone());
+                return DropEntityKindRequest { game: game.to_owned(), name: name.clone() }.rule();
             }
         };
-        (format!("{}_{object}", self.verb), self.header.clone())
+        statements::analysis(game, &format!("{}_{object}", self.verb), &self.header)
     }
 
     /// Returns the command tag, if the statement deletes aggregates. Those of expired events cannot be computed again.
@@ -73,10 +75,9 @@ mod tests {
             ("CREATE OR REPLACE VIEW v AS SELECT 'ann'", "create_view", "CREATE OR REPLACE VIEW v"),
             ("alter rollup r add sum(x)", "alter_rollup", "alter rollup r"),
             ("DROP GAME METRICS", "drop_game_metrics", "DROP GAME METRICS"),
-            ("CREATE ENTITY KIND Guilds PREFIX 'g:'", "declare_entity_kind", "guilds"),
         ] {
             let Kind::Define(define) = statement(sql).unwrap().kind else { panic!("{sql}") };
-            assert_eq!(define.audit(), (action.to_owned(), detail.to_owned()));
+            assert_eq!(define.rule("g"), galoo_operations::statements::analysis("g", action, detail));
         }
     }
 }

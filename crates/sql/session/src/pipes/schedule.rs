@@ -29,7 +29,7 @@ pub(super) async fn create(
     let now_ms = galoo_node::unix_ms().cast_signed();
     let statements = parse::schedule::statements(&schedule.query, now_ms, schedule.webhook.is_some())?;
     for statement in &statements {
-        Access::admit(shared, identity, &statement.kind).await?;
+        Access::admit(identity, &statement.kind).await?;
     }
 
     // Only the first statement is planned, because a later one may need the effects of those before it.

@@ -129,9 +129,9 @@ impl Session {
     }
 
     /// Authorizes the execution of a statement, and counts it against the rate limits.
-    pub async fn admit(&mut self, shared: &Shared, kind: &Kind) -> Result<(), SqlError> {
+    pub async fn admit(&mut self, kind: &Kind) -> Result<(), SqlError> {
         self.note_statement(kind);
-        let admitted = Access::admit(shared, &self.identity, kind).await;
+        let admitted = Access::admit(&self.identity, kind).await;
         // As in PostgreSQL, a commit that fails ends its transaction block.
         if admitted.is_err() && matches!(kind, Kind::Commit { .. }) {
             self.block = TransactionState::None;

@@ -11,6 +11,7 @@ use datafusion::arrow::{
 use datafusion::sql::sqlparser::ast::Query;
 use futures::TryStreamExt;
 use galoo_node::EventChange;
+use galoo_operations::statements;
 use galoo_pgtypes::{Type, sqlstate};
 use galoo_proto::{GameId, Seq, access::is_reserved, validate::event_bytes};
 
@@ -27,7 +28,7 @@ use super::{
 };
 use crate::{
     SnapshotScope, SqlError,
-    access::{Action, DENIED, Permission},
+    access::{Action, Permission},
     catalog::PUBLIC,
     parse::write::{Change, Name},
     trees,
@@ -43,7 +44,7 @@ pub(super) struct Correction {
     changes: Vec<EventChange>,
     /// The earliest time of the events, in Unix milliseconds.
     earliest_ms: i64,
-    audit_action: &'static str,
+    is_update: bool,
     charge: Charge,
 }
 
@@ -84,10 +85,6 @@ impl Correction {
     }
 }
 
-fn audit_action(change: &Change) -> &'static str {
-    if change.assignments.is_empty() { "delete_events" } else { "update_events" }
-}
-
 impl Run<'_> {
     /// Returns whether a statement's target is `events`.
     pub(super) async fn is_events(&self, name: &Name) -> Result<bool, SqlError> {
@@ -106,7 +103,8 @@ impl Run<'_> {
             let hint = "add a WHERE clause; to change all events, write WHERE true";
             return Err(not_writable(&format!("{verb} without WHERE"), EVENTS).with_hint(hint));
         };
-        self.writer.authorize_correction(audit_action(change)).await?;
+        let rule = statements::correction(&self.writer.identity.database, !change.assignments.is_empty(), None);
+        self.writer.identity.access.authorize(&rule).await?;
         self.check_writable(verb)?;
 
         let is_assigned = |column: &str| change.assignments.iter().any(|(name, _)| name == column);
@@ -151,7 +149,7 @@ impl Run<'_> {
             game,
             changes: Vec::new(),
             earliest_ms: i64::MAX,
-            audit_action: audit_action(change),
+            is_update: !change.assignments.is_empty(),
             charge: Charge::default(),
         };
         // Only the plan tells JSON from text.
@@ -181,35 +179,20 @@ impl Run<'_> {
 }
 
 impl Writer<'_> {
-    /// Checks that the client may correct events. Audits a denial.
-    async fn authorize_correction(self, audit_action: &str) -> Result<(), SqlError> {
-        let access = &self.identity.access;
-        let game = &self.identity.database;
-        let result = access.require(Permission::Game(game, Action::Repair)).await;
-        if let Some(error) = result.as_ref().err().filter(|error| error.code == DENIED) {
-            access.audit(audit_action, game, "").finish(Some(error.clone())).await;
-        }
-        result
-    }
-
     /// Applies and audits the transaction's correction, if it has one.
     pub(super) async fn apply_correction(self) -> Result<(), SqlError> {
         let Some(correction) = self.state(|state| state.correction.take()) else { return Ok(()) };
-        let Correction { game, changes, audit_action, charge: _charge, .. } = correction;
+        let Correction { game, changes, is_update, charge: _charge, .. } = correction;
         let access = &self.identity.access;
         let name = &self.identity.database;
-        self.authorize_correction(audit_action).await?;
+        access.authorize(&statements::correction(name, is_update, None)).await?;
         if changes.iter().filter_map(|change| change.replacement.as_deref()).any(is_reserved) {
             access.require(Permission::Game(name, Action::Write)).await?;
         }
 
-        // The entry omits the condition, which may name players.
         let count = changes.len();
-        let audit = access.audit(audit_action, name, &format!("{count} events"));
-        let result = self.backend()?.correct(name, game, changes).await;
-        audit.finish(result.as_ref().err().cloned()).await;
-
-        let skipped = result?;
+        let rule = statements::correction(name, is_update, Some(count));
+        let skipped = access.audited(&rule, self.backend()?.correct(name, game, changes)).await?;
         self.state(|state| {
             state.stored_events += count - skipped;
             if skipped > 0 {

@@ -5,11 +5,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use galoo_node::{Catalog, NodeError};
+use galoo_node::{Catalog, NodeError, ObjectKind};
+use galoo_operations::{Operation, Rule};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
+    admin::SetPropertyIndexRequest,
     entity::kind_named,
-    index::{Column, Index, check_name},
+    index::{Column, CreateIndexRequest, DropIndexRequest, Index, check_name},
 };
 use galoo_query::{StateTable, property_name};
 use tokio::time::sleep;
@@ -21,7 +23,6 @@ use super::{
 };
 use crate::{
     SessionRequest, SqlError,
-    access::{self, DENIED, Permission},
     parse::write::{
         Name,
         indexes::{CreateIndex, IndexKey},
@@ -118,7 +119,7 @@ async fn build(catalog: &Arc<Catalog>, game: &str, definition: Index) -> Result<
 async fn remove(catalog: &Arc<Catalog>, game: &str, name: &str) -> Result<bool, NodeError> {
     if catalog.declared_indexes(game).await?.named(name).is_some() {
         return match catalog.drop_index(game, name).await {
-            Err(NodeError::UnknownIndex(_)) => Ok(false),
+            Err(NodeError::NotFound(ObjectKind::Index, _)) => Ok(false),
             result => result.map(|()| true),
         };
     }
@@ -137,17 +138,15 @@ impl Run<'_> {
             return self.index_table(statement).await;
         }
 
-        let (audit_action, detail) = if is_on_state {
-            ("create_index", state_index_name(statement))
+        let game = self.writer.identity.database.clone();
+        if is_on_state {
+            let index = Some(Index { name: state_index_name(statement), ..Index::default() });
+            self.run_at_once("CREATE INDEX", &CreateIndexRequest { game, index }.rule(), self.index_state(statement))
+                .await
         } else {
-            ("set_property_index", format!("{}: create", statement.keys[0].column))
-        };
-        self.begin_index_statement("CREATE INDEX", audit_action, &detail).await?;
-        let identity = self.writer.identity;
-        let audit = identity.access.audit(audit_action, &identity.database, &detail);
-        let result = if is_on_state { self.index_state(statement).await } else { self.index_events(statement).await };
-        audit.finish(result.as_ref().err().cloned()).await;
-        result
+            let request = SetPropertyIndexRequest { game, property: statement.keys[0].column.clone(), drop: false };
+            self.run_at_once("CREATE INDEX", &request.rule(), self.index_events(statement)).await
+        }
     }
 
     /// Runs `DROP INDEX`.
@@ -156,41 +155,36 @@ impl Run<'_> {
         if self.schema_of(index)? == Some(super::TEMP_SCHEMA) {
             return Err(unsupported("dropping an index of a temporary table"));
         }
-        self.begin_index_statement("DROP INDEX", "drop_index", name).await?;
-        let identity = self.writer.identity;
-        let catalog = self.node()?.catalog();
-        let audit = identity.access.audit("drop_index", &identity.database, name);
-        let result = remove(catalog, &identity.database, name).await.map_err(failed).and_then(|has_dropped| {
-            if has_dropped {
+        let game = &self.writer.identity.database;
+        let work = async {
+            if remove(self.node()?.catalog(), game, name).await.map_err(failed)? {
                 return Ok(());
             }
             let message = format!("index \"{name}\" does not exist on player state or events");
             let error = SqlError::new(sqlstate::UNDEFINED_OBJECT, message);
             self.skip_or_fail(if_exists, error.with_hint("the index of a lookup table is dropped only with its table"))
-        });
-        audit.finish(result.as_ref().err().cloned()).await;
-        result
+        };
+        self.run_at_once("DROP INDEX", &DropIndexRequest { game: game.clone(), name: name.to_owned() }.rule(), work)
+            .await
     }
 
-    /// Checks that the client may change the game's indexes now, and audits a denial.
-    async fn begin_index_statement(&self, command: &str, audit_action: &str, detail: &str) -> Result<(), SqlError> {
+    /// Runs the `work` of a statement that takes effect at once, under its operation's rule.
+    async fn run_at_once(
+        &self,
+        command: &str,
+        rule: &Rule,
+        work: impl Future<Output = Result<(), SqlError>>,
+    ) -> Result<(), SqlError> {
         self.node()?;
         let access = &self.writer.identity.access;
-        let game = &self.writer.identity.database;
-        if let Err(error) = access.require(Permission::Game(game, access::Action::Define)).await {
-            if error.code == DENIED {
-                access.audit(audit_action, game, detail).finish(Some(error.clone())).await;
-            }
-            return Err(error);
-        }
-
+        access.authorize(rule).await?;
         self.check_writable(command)?;
         if self.writer.settings().is_in_block() {
             let message = format!("{command} cannot run inside a transaction block, because it is not rolled back");
             return Err(SqlError::new(sqlstate::ACTIVE_SQL_TRANSACTION, message).with_hint("enable autocommit"));
         }
         self.writer.state(|state| state.immediate_statements += 1);
-        Ok(())
+        access.audited(rule, work).await
     }
 
     /// Returns `error`, or turns it into a warning if the statement has `IF [NOT] EXISTS`.

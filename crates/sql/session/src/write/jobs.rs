@@ -26,6 +26,7 @@ use std::{sync::Arc, time::Duration};
 
 use datafusion::sql::sqlparser::ast::Query;
 use galoo_node::{GameJobs, Node, NodeError};
+use galoo_operations::statements;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     Token,
@@ -45,7 +46,7 @@ use super::{
 };
 use crate::{
     SqlError,
-    access::{self, DENIED, Permission},
+    access::{self, Permission},
     backend::sql_error,
     parse::write::{
         Action, Name,
@@ -207,18 +208,6 @@ impl Run<'_> {
         Ok(is_other && kind_named(&self.node()?.catalog().entity_kinds(&self.writer.identity.database), name).is_some())
     }
 
-    /// Checks that the client may change player state. Audits a denial.
-    async fn authorize_job(&self, audit_action: &str, detail: &str) -> Result<(), SqlError> {
-        self.node()?;
-        let access = &self.writer.identity.access;
-        let game = &self.writer.identity.database;
-        let result = access.require(Permission::Game(game, access::Action::Write)).await;
-        if let Some(error) = result.as_ref().err().filter(|error| error.code == DENIED) {
-            access.audit(audit_action, game, detail).finish(Some(error.clone())).await;
-        }
-        result
-    }
-
     /// Checks that the session may run a statement that takes effect at once, and records that it has.
     fn begin_job_statement(&self, command: &str) -> Result<(), SqlError> {
         self.check_writable(command)?;
@@ -236,7 +225,12 @@ impl Run<'_> {
 
     /// Authorizes a change of player state, and checks its table and its form.
     async fn job_statement<'s>(&self, action: &'s Action) -> Result<Statement<'s>, SqlError> {
-        self.authorize_job("create_job", "").await?;
+        self.node()?;
+        self.writer
+            .identity
+            .access
+            .authorize(&statements::job(&self.writer.identity.database, "create_job", ""))
+            .await?;
         if !self.changes_state(action).await? {
             let message = "a job can change only players, state, state_cells and the tables of entities";
             return Err(SqlError::new(sqlstate::WRONG_OBJECT_TYPE, message));
@@ -285,10 +279,8 @@ impl Run<'_> {
         let name = definition.name.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
         let dry_run = if definition.is_dry_run { " (dry run)" } else { "" };
         let detail = format!("{name}{}{dry_run}", statement.summary());
-        let audit = self.writer.identity.access.audit("create_job", jobs.game(), &detail);
-        let result = self.submit(jobs, statement, definition).await;
-        audit.finish(result.as_ref().err().cloned()).await;
-        result
+        let rule = statements::job(jobs.game(), "create_job", &detail);
+        self.writer.identity.access.audited(&rule, self.submit(jobs, statement, definition)).await
     }
 
     /// Runs a plain statement as a job, waits for it, and returns the command tag.
@@ -335,13 +327,11 @@ impl Run<'_> {
             return apply_control(&self.jobs().await?, control, name).await.map(|()| tag.to_owned());
         }
 
-        let audit_action = tag.to_ascii_lowercase().replace(' ', "_");
-        self.authorize_job(&audit_action, name).await?;
+        self.node()?;
+        let rule = statements::job(game, &access::action_of(tag), name);
+        access.authorize(&rule).await?;
         self.begin_job_statement(tag)?;
-        let jobs = self.jobs().await?;
-        let audit = access.audit(&audit_action, game, name);
-        let result = apply_control(&jobs, control, name).await;
-        audit.finish(result.as_ref().err().cloned()).await;
-        result.map(|()| tag.to_owned())
+        access.audited(&rule, apply_control(&self.jobs().await?, control, name)).await?;
+        Ok(tag.to_owned())
     }
 }

@@ -7,12 +7,13 @@ mod views;
 
 use std::collections::BTreeSet;
 
+use galoo_operations::statements;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::meta::{LookupChange, RelationComment};
 use galoo_query::schemas::{NAME_BYTES_MAX, is_user_schema, is_valid_name, stored_name};
 
 use super::{
-    CONFLICT, Relation, TEMP_SCHEMA, Writer,
+    Relation, TEMP_SCHEMA, Writer,
     run::{Found, Handle, Run, missing},
     unsupported,
     visible::Entries,
@@ -94,23 +95,24 @@ impl Writer<'_> {
         Ok(run.definitions()?.namespace.schemas.to_vec())
     }
 
-    /// Stores changed tables and the transaction's edits atomically. Audits the edits unless they conflict.
-    pub(super) async fn store_relations(self, changes: Vec<LookupChange>) -> Result<(), SqlError> {
+    /// Stores changed tables and the transaction's edits atomically.
+    pub(super) async fn change_tables(self, changes: Vec<LookupChange>) -> Result<(), SqlError> {
         let Identity { access, database, .. } = self.identity;
         let edits = self.state(|state| state.tables.edits.clone());
-        let Some(node) = self.shared.backend.node().filter(|_| !edits.is_empty()) else {
-            return self.backend()?.change_tables(database, changes).await;
+        let mut operations: BTreeSet<(&str, String)> = edits.iter().filter_map(Edit::audit).collect();
+        operations.extend(changes.iter().map(|change| match (change.expected_revision, &change.table) {
+            (_, None) => ("drop_table", change.name.clone()),
+            (0, Some(_)) => ("create_table", change.name.clone()),
+            (_, Some(_)) => ("change_table", change.name.clone()),
+        }));
+        let rules: Vec<_> =
+            operations.iter().map(|(action, name)| statements::analysis(database, action, name)).collect();
+
+        let result = match self.shared.backend.node().filter(|_| !edits.is_empty()) {
+            Some(node) => definitions::commit(node, database, &edits, changes).await,
+            None => self.backend()?.change_tables(database, changes).await,
         };
-        let result = definitions::commit(node, database, &edits, changes).await;
-        let error = result.as_ref().err();
-        if error.is_none_or(|error| error.code != CONFLICT) {
-            let entries: BTreeSet<(&str, String)> = edits.iter().filter_map(Edit::audit).collect();
-            let mut audits = Vec::new();
-            for (action, detail) in &entries {
-                audits.push(access.audit(action, database, detail).finish(error.cloned()));
-            }
-            futures::future::join_all(audits).await;
-        }
+        access.audit_commit(&rules, &result).await;
         result
     }
 }

@@ -2,13 +2,15 @@
 
 use galoo_node::{
     NodeError,
-    access::{Action, AuditEntry, Client, Permission},
+    access::{Action, Permission},
+    service::RequestContext,
 };
+use galoo_operations::{Call, Error, Operation};
 use galoo_proto::{
     Hlc,
     command::PartitionId,
     limits::TTL_MS_MAX,
-    pipes::{Topic, TopicSettings},
+    pipes::{CreateTopicRequest, Topic, TopicSettings},
 };
 use serde_json::{Value, json};
 
@@ -24,34 +26,20 @@ use super::{
 const ACCOUNT: &str = "000000000000";
 const HOUR_MS: u64 = 3_600_000;
 
-/// Returns the audit log's entry for `CreateStream`, under the name of the gRPC method with the same effect.
-pub(super) fn creation(client: &Client, stream: &str, outcome: tonic::Code) -> AuditEntry {
-    AuditEntry::new(client, "create_topic", "", &format!("topic {stream}"), outcome)
-}
-
 pub(super) async fn create(scope: &Scope, settings: TopicSettings) -> Result<Value, KinesisError> {
-    scope.proceed(1)?;
-    let node = scope.node.clone();
-    let client = scope.client.clone();
-    let stream = scope.stream.clone();
-
-    // The task outlives a disconnected client, so that no change is missing from the audit log.
-    let task = tokio::spawn(async move {
-        let created = node.catalog().create_topic(&stream, settings).await;
-        let outcome = match &created {
-            Ok(_) => tonic::Code::Ok,
-            Err(NodeError::OutcomeUnknown { .. }) => tonic::Code::Unknown,
-            Err(_) => tonic::Code::Aborted,
-        };
-        node.access().audit(creation(&client, &stream, outcome)).await;
-        created
-    });
-    match task.await {
-        Ok(Ok(_)) => Ok(json!({})),
-        Ok(Err(NodeError::InvalidState(reason))) => Err(Code::LimitExceeded.because(reason)),
-        Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(Code::InternalFailure.because("the node stopped during the call")),
+    let call =
+        Call { service: scope.service.clone(), client: scope.client.clone(), context: RequestContext::default() };
+    let request = CreateTopicRequest { name: scope.stream.clone(), settings: Some(settings) };
+    let failed = |error| match error {
+        Error::Node(NodeError::InvalidState(reason)) => Code::LimitExceeded.because(reason),
+        Error::Node(error) => error.into(),
+        error => Code::InternalFailure.because(error),
+    };
+    if scope.is_dry_run {
+        call.authorize(&request.rule()).await.map_err(failed)?;
+        scope.proceed(1)?;
     }
+    call.run(request).await.map(|_| json!({})).map_err(failed)
 }
 
 pub(super) async fn describe(scope: &Scope, page: &Page) -> Result<Value, KinesisError> {

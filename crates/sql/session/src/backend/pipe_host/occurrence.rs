@@ -12,7 +12,7 @@ use std::{
 };
 
 use galoo_pgtypes::sqlstate;
-use galoo_pipes::{FailureKind, Occurrence, RunFailure, RunOutput, shown_url};
+use galoo_pipes::{FailureKind, Occurrence, RunFailure, RunOutput};
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, sleep_until},
@@ -114,7 +114,7 @@ impl<'a> Run<'a> {
         for (index, statement) in statements.iter().enumerate() {
             let kind = &statement.kind;
             self.slot.begin_statement(&statement.shown(), format!("{PROTOCOL} {}", self.occurrence.name));
-            Access::admit(self.shared, &self.identity, kind).await?;
+            Access::admit(&self.identity, kind).await?;
             if let Kind::Query(query) = kind {
                 return Box::pin(self.report(query)).await;
             }
@@ -138,23 +138,15 @@ impl<'a> Run<'a> {
     /// Checks that the owner could still create the schedule, and audits a denial.
     async fn authorize(&self) -> Result<(), SqlError> {
         let Occurrence { game, name, schedule, .. } = self.occurrence;
-        let access = &self.identity.access;
-        let mut result = access.require(Permission::Game(game, Action::Analyze)).await;
-        if let Some(hook) = &schedule.webhook
-            && result.is_ok()
-        {
-            let url = shown_url(&hook.url);
-            // The error names the URL, whose path may be a secret, and every reader of the game sees the history.
-            let reworded = |error: SqlError| match error.code {
-                DENIED => SqlError::new(DENIED, "permission denied: the owner needs an export grant for the webhook"),
-                _ => error,
-            };
-            result = access.require(Permission::Export(&url)).await.map_err(reworded);
-        }
-        if let Some(error) = result.as_ref().err().filter(|error| kind_of(error) == FailureKind::Denied) {
-            access.audit("run_schedule", game, name).finish(Some(error.clone())).await;
-        }
-        result
+        let (access, webhook) = (&self.identity.access, schedule.webhook.as_ref());
+        let rule = galoo_operations::statements::occurrence(game, name, webhook);
+        access.authorize(&rule).await.map_err(|error| match webhook {
+            // The URL's path may be a secret, and every reader of the game sees the history.
+            Some(_) if error.code == DENIED && access.permits(Permission::Game(game, Action::Analyze)) => {
+                SqlError::new(DENIED, "permission denied: the owner needs an export grant for the webhook")
+            }
+            _ => error,
+        })
     }
 
     async fn report(&mut self, query: &Parsed) -> Result<RunOutput, SqlError> {
