@@ -72,6 +72,11 @@ def listings_show_only_granted_objects(world, client):
     expect_equal([one.topic.name for one in client.call(analyst, "Pipes.ListTopics").topics], [TOPIC], "the topics")
 
 
+def sql(world, user, statement):
+    command = [world.binary, "sql", "--addr", world.nodes[0].grpc, "--game", GAME, "--user", user.user, "-c", statement]
+    return subprocess.run(command, env={**os.environ, "GALOO_PASSWORD": user.secret}, capture_output=True, text=True)
+
+
 def resuming_a_sink_needs_its_destination(world, client):
     user, sink = world.user("exporter", "analyst"), {"game": GAME, "name": "daily", "kind": "PIPE_KIND_SINK"}
     webhook = {"url": f"{world.hook}/daily", "secret": "0123456789abcdef"}
@@ -81,10 +86,22 @@ def resuming_a_sink_needs_its_destination(world, client):
     world.cli("user", "revoke", "exporter", "export", "--destination", webhook["url"])
     client.call(user, "Pipes.SetPipePaused", {**sink, "paused": True})
     expect_equal(code(lambda: client.call(user, "Pipes.SetPipePaused", sink)), "denied", "resuming")
-    command = [world.binary, "sql", "--addr", world.nodes[0].grpc, "--game", GAME, "--user", user.user]
-    environment = {**os.environ, "GALOO_PASSWORD": user.secret}
-    done = subprocess.run([*command, "-c", "ALTER SINK daily RESUME"], env=environment, capture_output=True, text=True)
+    done = sql(world, user, "ALTER SINK daily RESUME")
     expect("an export grant" in done.stderr, str(done))
+
+
+def a_creator_resumes_its_sink_however_the_directory_is_spelled(world, client):
+    user = world.user("archiver", "analyst")
+    world.cli("user", "grant", "archiver", "export", "--destination", "granted")
+    exports = world.nodes[0].data / "copies"
+    for number, directory in enumerate([f"{exports}/granted/a", f"{exports}/granted/b/", "granted/c/", "granted/d"]):
+        sink = {"game": GAME, "name": f"files{number}", "kind": "PIPE_KIND_SINK"}
+        for change in [f"CREATE SINK {{}} TO FILES '{directory}'", "ALTER SINK {} PAUSE", "ALTER SINK {} RESUME"]:
+            done = sql(world, user, change.replace("{}", sink["name"], 1))
+            expect(done.returncode == 0, str(done))
+        for is_paused in [True, False]:
+            client.call(user, "Pipes.SetPipePaused", {**sink, "paused": is_paused})
+        client.call(user, "Pipes.DropPipe", sink)
 
 
 def rate_limits_have_a_retry_delay(world, client):
@@ -176,6 +193,7 @@ def main(binary):
         a_dropped_game_leaves_no_grants(world, client)
         listings_show_only_granted_objects(world, client)
         resuming_a_sink_needs_its_destination(world, client)
+        a_creator_resumes_its_sink_however_the_directory_is_spelled(world, client)
         rate_limits_have_a_retry_delay(world, client)
         wrong_passwords_are_throttled(world, client)
         actions_are_audited_without_secrets(world, client)
