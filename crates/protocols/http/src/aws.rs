@@ -28,7 +28,7 @@ use crate::{Context, openapi::Routes};
 const PREFIXES: [&str; 2] = ["", "/live"];
 
 fn group() -> Routes {
-    Routes::tagged("AWS pipeline").below(&PREFIXES)
+    Routes::tagged("AWS pipeline").with_prefixes(&PREFIXES)
 }
 
 /// Returns all routes, for the main HTTP port. The OpenAPI document omits the Kinesis API, which AWS describes.

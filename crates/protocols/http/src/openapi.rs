@@ -113,7 +113,7 @@ impl Routes {
     }
 
     /// Serves the following routes below each of `prefixes`.
-    pub(crate) fn below(self, prefixes: &'static [&'static str]) -> Self {
+    pub(crate) fn with_prefixes(self, prefixes: &'static [&'static str]) -> Self {
         Self { prefixes, ..self }
     }
 

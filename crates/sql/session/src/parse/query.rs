@@ -5,14 +5,14 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `survey` | whether a query refers to the catalog |
+//! | `inspection` | whether a query refers to the catalog |
 //! | `compatibility`, `rewrite` | rewrites of catalog queries: those of `datafusion-pg-catalog`; Galoo's own |
 //! | `names` | the names of result columns |
 
 mod compatibility;
+mod inspection;
 mod names;
 mod rewrite;
-mod survey;
 
 use std::{ops::ControlFlow, sync::Arc};
 
@@ -27,7 +27,7 @@ use datafusion::{
 use galoo_pgtypes::{Type, sqlstate};
 use galoo_query::{assumed_types::Purpose, limits, visit::visit_relations};
 
-use self::survey::{Survey, is_catalog_word};
+use self::inspection::{Inspection, is_catalog_word};
 pub use self::{names::OutputNames, rewrite::plain_form};
 use super::{Tokens, unsupported};
 use crate::{SqlError, catalog::information_schema::INFORMATION_SCHEMA, copy::Copy, error::read_only, plan::PlanCache};
@@ -129,7 +129,7 @@ impl Parsed {
 
     /// Prepares a statement. `tokens` are those from which it was parsed, if a client has sent it.
     fn new(mut written: Statement, tokens: Option<Tokens<'_>>) -> Result<Self, SqlError> {
-        let Survey { names_catalog, casts_to_oid, locks_rows, nodes } = Survey::of(&written);
+        let Inspection { names_catalog, casts_to_oid, locks_rows, nodes } = Inspection::of(&written);
         let mut parsed = Self { purpose: Some(Purpose::Query), ..Self::default() };
         if names_catalog {
             let substituted = tokens.map(|tokens| compatibility::substitute(tokens, Some(&written))).transpose()?;

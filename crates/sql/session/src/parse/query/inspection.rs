@@ -50,7 +50,7 @@ const OID_WORDS: [&str; 8] =
     ["to_regclass", "to_regtype", "regclass", "regnamespace", "regproc", "regprocedure", "regrole", "regtype"];
 
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct Inspection {
     /// Whether the query refers to a table, a function or a type of the catalog.
     pub(super) names_catalog: bool,
     /// Whether it casts a name to an OID, which only its rewritten form supports.
@@ -68,11 +68,11 @@ pub(super) fn is_catalog_word(word: &str) -> bool {
         || CATALOG_WORDS.iter().any(|candidate| word.eq_ignore_ascii_case(candidate))
 }
 
-impl Survey {
+impl Inspection {
     pub(super) fn of(statement: &Statement) -> Self {
-        let mut survey = Self::default();
-        let _ = visit_tree(statement, &mut survey);
-        survey
+        let mut inspection = Self::default();
+        let _ = visit_tree(statement, &mut inspection);
+        inspection
     }
 
     fn word(&mut self, word: &Ident) {
@@ -96,7 +96,7 @@ impl Survey {
     }
 }
 
-impl Visitor for Survey {
+impl Visitor for Inspection {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn only_catalog_statements_need_the_catalog() {
-        let named = |sql: &str| Survey::of(&Statement::Query(stored_query(sql).unwrap())).names_catalog;
+        let named = |sql: &str| Inspection::of(&Statement::Query(stored_query(sql).unwrap())).names_catalog;
         assert!(named("select * from pg_catalog.pg_class"));
         assert!(named("SELECT VERSION()"));
         assert!(named("select user"));
