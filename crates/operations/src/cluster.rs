@@ -80,7 +80,8 @@ operations! { |r, call|
         SetReplicasResponse {}
     }
 
-    split_shard(SplitShardRequest) -> SplitShardResponse, operator().audited_if(!r.dry_run, format!("s{}", r.shard)) => {
+    split_shard(SplitShardRequest) -> SplitShardResponse,
+    operator().audited_if(!r.dry_run, format!("s{}", r.shard)) => {
         let shard = ShardId(r.shard);
         let start = match r.start {
             Some(start) => Token(start),

@@ -39,7 +39,8 @@ operations! { |r, call|
         AlterGameResponse { game: Some(call.catalog()?.configure_game(r).await?.into()) }
     }
 
-    set_game_replicas(SetGameReplicasRequest) -> SetGameReplicasResponse, Rule::operator(&r.game).audited(r.replicas) => {
+    set_game_replicas(SetGameReplicasRequest) -> SetGameReplicasResponse,
+    Rule::operator(&r.game).audited(r.replicas) => {
         let (record, warning) = call.catalog()?.set_game_replicas(&r.game, r.replicas).await?;
         SetGameReplicasResponse { game: Some(record.into()), warning: warning.unwrap_or_default() }
     }

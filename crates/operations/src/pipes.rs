@@ -15,7 +15,8 @@ pub fn managing_topic(name: &str) -> Rule {
     Rule::default().and(Need::Topic(name.to_owned(), Action::Define)).audited(format!("topic {name}"))
 }
 
-/// Returns the rule for changing a pipe, without its detail. A `kind` that may match a source needs the right to sources.
+/// Returns the rule for changing a pipe, without its detail. A `kind` that may match a source needs the right to
+/// sources.
 pub fn managing_pipe(game: &str, kind: PipeKind) -> Rule {
     match kind {
         PipeKind::Sink | PipeKind::Alert | PipeKind::Schedule => Rule::on_game(game, Action::Analyze),
@@ -97,7 +98,8 @@ operations! { |r, call|
         declared.sort_by(|a, b| a.name.cmp(&b.name));
         let mut topics = Vec::new();
         for topic in declared {
-            topics.push(TopicStatus { partitions: node.writes().partition_statuses(&topic).await?, topic: Some(topic) });
+            let partitions = node.writes().partition_statuses(&topic).await?;
+            topics.push(TopicStatus { partitions, topic: Some(topic) });
         }
         ListTopicsResponse { topics }
     }

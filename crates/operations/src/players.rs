@@ -50,7 +50,8 @@ operations! { |r, call|
     }
 
     undo_import(UndoImportRequest) -> UndoImportResponse,
-    Rule::on_game(&r.game, Action::Repair).audited_if(!r.dry_run, r.producer_ids.first().map_or("", String::as_str)) => {
+    Rule::on_game(&r.game, Action::Repair)
+        .audited_if(!r.dry_run, r.producer_ids.first().map_or("", String::as_str)) => {
         call.node()?.writes().undo_import(r).await?
     }
 

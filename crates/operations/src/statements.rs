@@ -5,7 +5,8 @@ use galoo_proto::pipes::Webhook;
 
 use crate::{Need, Rule};
 
-/// `CREATE`, `ALTER` or `DROP` of a table, a schema, a view, a rollup or the game metrics, or a change of a table's rows.
+/// `CREATE`, `ALTER` or `DROP` of a table, a schema, a view, a rollup or the game metrics, or a change of a table's
+/// rows.
 pub fn analysis(game: &str, action: &str, detail: &str) -> Rule {
     Rule::on_game(game, Action::Analyze).named(action.to_owned()).audited(detail)
 }

@@ -154,7 +154,7 @@ def clauses(binary):
             ("DELETE FROM items USING events LIMIT 0", "42601"),
             ("UPDATE items SET owner = 'kim' FROM events UNION SELECT 1, 'x'", "42601"),
             UNCHANGED,
-            ("WITH a AS (SELECT 2 AS id) INSERT INTO items WITH b AS (SELECT id FROM a) SELECT id FROM b", "INSERT 0 1"),
+            ("WITH a AS (SELECT 2 AS id) INSERT INTO items WITH b AS (SELECT id FROM a) SELECT * FROM b", "INSERT 0 1"),
             ("SELECT id FROM items ORDER BY id", [(1,), (2,)]),
             ('COPY (SELECT event_time AS "{}" FROM events) TO \'braces\' (PARTITION_BY "{}")', "COPY 1"),
         )

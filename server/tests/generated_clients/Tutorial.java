@@ -22,7 +22,8 @@ public class Tutorial extends Checks {
     }
 
     static void signUp(String player) throws ApiException {
-        var absent = new PresencePrecondition().op(PresencePrecondition.OpEnum.ABSENT).family("wallet").qualifier("gold");
+        var absent = new PresencePrecondition().op(PresencePrecondition.OpEnum.ABSENT)
+            .family("wallet").qualifier("gold");
         var write = write(player, set(ValueMutation.OpEnum.PUT, "wallet", "gold", 100))
             .preconditions(List.of(new Precondition(absent))).events(recording("login", Map.of()));
         state.transact(game, new TransactionRequest().addWritesItem(write).source(true), null, null);

@@ -48,7 +48,7 @@ def check_java(cluster, generator, library, game):
     cluster.cli("game", "create", game, "--shards", "2")
     run("java", QUICK_START, "-cp", class_path, "Checks", cluster.urls[0], game)
 
-    arena = f"{game}-arena"
+    arena = f"{game}_arena"
     cluster.cli("game", "create", arena, "--shards", "2")
     cluster.cli("invariant", "set", arena, "gold", "--cell", "wallet:gold", "--floor", "0", "--conserved")
     cluster.cli("leaderboard", "create", arena, "high_score", "--cell", "stats:score")

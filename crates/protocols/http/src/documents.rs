@@ -21,7 +21,7 @@ pub(crate) fn routes() -> Routes {
         .get("/v1/games/{game}/documents", list, |route| {
             route
                 .named("listDocuments", "List the dashboards and saved queries")
-                .query("kind", "Lists only the documents of this kind.", json!({"type": "string", "example": "dashboard"}))
+                .query("kind", "Lists only this kind.", json!({"type": "string", "example": "dashboard"}))
                 .returns::<DocumentList>("The documents without their bodies, sorted by id.")
         })
         .get("/v1/games/{game}/documents/{document}", get, |route| {
@@ -30,8 +30,11 @@ pub(crate) fn routes() -> Routes {
         .put("/v1/games/{game}/documents/{document}", put, |route| {
             route
                 .named("putDocument", "Create or replace a dashboard or a saved query")
-                .about("If the stored document has this kind, title and body, nothing changes. Otherwise another version is a 409.")
-                .accepts::<DocumentRequest<'_>>(&[r#"{"kind": "dashboard", "title": "Launch week", "body": {"tiles": []}}"#])
+                .about(
+                    "If the stored document has this kind, title and body, nothing changes. Otherwise another version \
+                     is a 409.",
+                )
+                .accepts::<DocumentRequest<'_>>(&[r#"{"kind": "dashboard", "title": "Launch", "body": {"tiles": []}}"#])
                 .returns::<DocumentSummary>("The document is stored.")
                 .fails_with(&[409])
                 .writes()

@@ -19,12 +19,15 @@ use crate::{
 pub(crate) fn routes() -> Routes {
     Routes::tagged("State")
         .get("/v1/games/{game}/entity-kinds", list, |route| {
-            route.named("listEntityKinds", "List the kinds of entities").returns::<EntityKinds>("The kinds, sorted by name.")
+            route.named("listEntityKinds", "List the kinds of entities").returns::<EntityKinds>("Sorted by name.")
         })
         .post("/v1/games/{game}/entity-kinds", declare, |route| {
             route
                 .named("declareEntityKind", "Declare that the ids with a prefix are not players")
-                .about("Idempotent. If a kind or a table has the name, or a kind the prefix, the code is `failed_precondition`.")
+                .about(
+                    "Idempotent. If a kind or a table has the name, or a kind the prefix, the code is \
+                     `failed_precondition`.",
+                )
                 .accepts::<KindJson>(&[r#"{"name": "guilds", "prefix": "guild:"}"#])
                 .returns::<DeclaredEntityKind>("The game has the kind.")
                 .writes()
@@ -32,7 +35,10 @@ pub(crate) fn routes() -> Routes {
         .delete("/v1/games/{game}/entity-kinds/{kind}", drop_kind, |route| {
             route
                 .named("dropEntityKind", "Drop a kind of entity")
-                .about("Its rows and events remain, and count as players again. Idempotent. Fails while a view reads its table.")
+                .about(
+                    "Its rows and events remain, and count as players again. Idempotent. Fails while a view reads its \
+                     table.",
+                )
                 .returns::<DroppedEntityKind>("The game does not have the kind.")
                 .writes()
         })

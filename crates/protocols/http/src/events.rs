@@ -42,20 +42,20 @@ use crate::{
 /// Returns the route that stores events.
 pub(crate) fn append_routes() -> Routes {
     Routes::tagged("Events").post("/v1/games/{game}/events", append, |route| {
-        let sent_at = "The client's clock when it sent this attempt. If it is wrong by more than a minute, the node shifts \
-            the event times by the difference.";
+        let sent_at = "The client's clock when it sent this attempt. If it is wrong by more than a minute, the node \
+            shifts the event times by the difference.";
         route
             .named("appendEvents", "Store events")
             .about(
                 "An invalid event fails alone, unless the body is a single event object. If a result is `retryable`, \
-                 resend the same body with the same idempotency key. NDJSON has one event per line. The ingest listener \
-                 also serves this route, and requires a key.",
+                 resend the same body with the same idempotency key. NDJSON has one event per line. The ingest \
+                 listener also serves this route, and requires a key.",
             )
             .idempotency_key()
             .header("Galoo-Sent-At-Ms", sent_at, json!({"type": "integer", "format": "int64"}))
             .accepts::<parse::Parsed>(&[
                 r#"{"player_id": "ann", "event_type": "login", "properties": {"level": 3}}"#,
-                r#"[{"player_id": 42, "event_type": "login", "event_time_ms": 1767225600000, "event_id": "login-42-1"}]"#,
+                r#"[{"player_id": 42, "event_type": "login", "event_time_ms": 1767225600000, "event_id": "42-1"}]"#,
                 r#"{"events": [{"player_id": "ann", "event_type": "login"}]}"#,
             ])
             .accepts_text("application/x-ndjson", "{\"player_id\":\"bob\",\"event_type\":\"login\"}\n")
@@ -92,7 +92,8 @@ fn result_forms(schema: &mut Schema) {
     union.or("FailedEvent", &["error"], &["error"], &[]).discriminate();
 }
 
-/// Present if the game's ingest policy has flagged the event. A quarantined or dropped event does not count as `stored`.
+/// Present if the game's ingest policy has flagged the event. A quarantined or dropped event does not count as
+/// `stored`.
 #[derive(Debug, Serialize, JsonSchema)]
 struct EventNotice {
     #[schemars(extend("enum" = ["warned", "quarantined", "dropped"]))]

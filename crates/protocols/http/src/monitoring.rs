@@ -130,8 +130,8 @@ pub(crate) fn routes(metrics: RenderMetrics) -> Routes {
         route
             .named("readMetrics", "Read the metrics")
             .about(
-                "In secure mode, any user and any key except an ingest key may read the metrics. Without the monitor or \
-                 operator role, a client sees a pseudonym for each game or topic on which it has no role.",
+                "In secure mode, any user and any key except an ingest key may read the metrics. Without the monitor \
+                 or operator role, a client sees a pseudonym for each game or topic on which it has no role.",
             )
             .returns_text(200, "text/plain", "Prometheus's text format.")
             .fails_with(&[401, 403, 429, 503])

@@ -26,23 +26,24 @@ use serde_json::{Map, Value, json};
 pub(crate) use self::{operation::Operation, schemas::Union};
 use crate::{Context, aws, error};
 
-const DESCRIPTION: &str = "Every node serves these routes on its HTTP port, and any node accepts any request. In secure \
-    mode, the port uses TLS, every route except `/healthz`, `/readyz` and `/safe-to-stop` needs credentials, and the AWS \
-    management routes need the operator role.\n\n\
-    A body may have `Content-Encoding: gzip`, and is at most 8 MiB before and after it. `text/plain` is read as JSON. On \
-    the data routes, an unknown field or query parameter is a 400. `maxLength` counts UTF-8 bytes. Times are Unix \
+const DESCRIPTION: &str = "Every node serves these routes on its HTTP port, and any node accepts any request. In \
+    secure mode, the port uses TLS, every route except `/healthz`, `/readyz` and `/safe-to-stop` needs credentials, \
+    and the AWS management routes need the operator role.\n\n\
+    A body may have `Content-Encoding: gzip`, and is at most 8 MiB before and after it. `text/plain` is read as JSON. \
+    On the data routes, an unknown field or query parameter is a 400. `maxLength` counts UTF-8 bytes. Times are Unix \
     milliseconds.\n\n\
-    In a cluster, the response to a read or write of one player may have the header `Galoo-Route`, which names the leader \
-    of its shard.\n\n\
-    An unknown path is a 404 and an unknown method a 405, both with an `ErrorResponse`. `OPTIONS` on a `/v1` or AWS route \
-    is a CORS preflight, and returns 204.\n\n\
-    A data or management request without a key is a 403 if it comes from a web page whose origin `http_allow_origin` does \
-    not name exactly, or if the port is bound to loopback and `Host` is a name other than `localhost`.";
+    In a cluster, the response to a read or write of one player may have the header `Galoo-Route`, which names the \
+    leader of its shard.\n\n\
+    An unknown path is a 404 and an unknown method a 405, both with an `ErrorResponse`. `OPTIONS` on a `/v1` or AWS \
+    route is a CORS preflight, and returns 204.\n\n\
+    A data or management request without a key is a 403 if it comes from a web page whose origin `http_allow_origin` \
+    does not name exactly, or if the port is bound to loopback and `Host` is a name other than `localhost`.";
 
-const KEY_DESCRIPTION: &str = "An API key. A backend key allows every data route of its game, a viewer key only reads, an \
-    analyst key also defines analytics objects such as rollups in SQL, and an ingest key appends. A monitor key reads the \
-    metrics but no data, and an operator key allows every route. A game client sends a player token instead, which allows \
-    appends, reads, mutations, transactions, watches and an alias of its own player, also on the ingest listener.";
+const KEY_DESCRIPTION: &str = "An API key. A backend key allows every data route of its game, a viewer key only \
+    reads, an analyst key also defines analytics objects such as rollups in SQL, and an ingest key appends. A monitor \
+    key reads the metrics but no data, and an operator key allows every route. A game client sends a player token \
+    instead, which allows appends, reads, mutations, transactions, watches and an alias of its own player, also on \
+    the ingest listener.";
 
 /// The name, the description, an example and the maximum length of each parameter of a path.
 const PATH_PARAMETERS: [(&str, &str, &str, Option<usize>); 13] = [
@@ -100,7 +101,8 @@ macro_rules! methods {
             for prefix in self.prefixes {
                 self.router = self.router.route(&format!("{prefix}{path}"), on(MethodFilter::$filter, handler.clone()));
             }
-            self.described.push(Route { method: stringify!($name), path, tag: self.tag, prefixes: self.prefixes, describe });
+            let Self { tag, prefixes, .. } = self;
+            self.described.push(Route { method: stringify!($name), path, tag, prefixes, describe });
             self
         }
     )*};
@@ -135,7 +137,7 @@ impl Routes {
 
     pub(crate) fn document(&self) -> Document {
         let routes = self.described.clone();
-        LazyLock::new(Box::new(move || format!("{:#}\n", document(&routes))))
+        LazyLock::new(Box::new(move || document(&routes).to_string()))
     }
 }
 

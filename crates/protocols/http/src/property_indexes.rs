@@ -18,8 +18,8 @@ pub(crate) fn routes() -> Routes {
             route
                 .named("createPropertyIndex", "Index an event property")
                 .about(
-                    "Scans with `eq` or `in` on the property, and SQL, then read only the matching events. The existing \
-                     events are indexed in the background. Idempotent.",
+                    "Scans with `eq` or `in` on the property, and SQL, then read only the matching events. The \
+                     existing events are indexed in the background. Idempotent.",
                 )
                 .returns::<PropertyIndexChange>("The index exists.")
                 .writes()

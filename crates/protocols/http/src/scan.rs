@@ -46,7 +46,9 @@ const EVENT_TYPES_MAX: usize = 10_000;
 
 pub(crate) fn routes() -> Routes {
     Routes::tagged("Events")
-        .get("/v1/games/{game}/events", game_events, |route| describe(route.named("listEvents", "Scan a game's events")))
+        .get("/v1/games/{game}/events", game_events, |route| {
+            describe(route.named("listEvents", "Scan a game's events"))
+        })
         .get("/v1/games/{game}/players/{player}/events", player_events, |route| {
             describe(route.named("listPlayerEvents", "Scan a player's events"))
         })
@@ -55,7 +57,8 @@ pub(crate) fn routes() -> Routes {
                 .named("scanEvents", "Scan events with conditions")
                 .accepts::<ScanJson<'_>>(&[
                     r#"{"event_types": ["login"], "properties": ["level"], "where": [
-                        {"property": "level", "op": "ge", "value": 3}, {"property": "level", "op": "in", "value": [3, 4]},
+                        {"property": "level", "op": "ge", "value": 3},
+                        {"property": "level", "op": "in", "value": [3, 4]},
                         {"property": "banned", "op": "absent"}]}"#,
                     r#"{"player_id": "ann", "newest_first": true, "limit": 1}"#,
                 ])

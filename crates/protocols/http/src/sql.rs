@@ -102,7 +102,8 @@ struct SqlJson<'a> {
     /// A query may read a snapshot of up to this age. With 0, it reads a new one. Writes ignore it.
     #[schemars(range(max = STALENESS_MS_MAX), extend("default" = 0))]
     max_staleness_ms: Option<u64>,
-    /// The statement was stored before cluster version 5, and reads `event_time` and `ingest_time` as `timestamp` in UTC.
+    /// The statement was stored before cluster version 5, and reads `event_time` and `ingest_time` as `timestamp` in
+    /// UTC.
     #[serde(default)]
     plain_times: bool,
 }
@@ -112,9 +113,9 @@ pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Routes {
         route
             .named("runSql", "Run one SQL statement")
             .about(
-                "A statement can write, but this route refuses `Idempotency-Key`. After a 504 or a lost connection, check \
-                 whether the write happened before you repeat it. Once a user exists, the route needs Basic credentials \
-                 or a key whose role permits the statement. A result over 64 MiB is a 400.",
+                "A statement can write, but this route refuses `Idempotency-Key`. After a 504 or a lost connection, \
+                 check whether the write happened before you repeat it. Once a user exists, the route needs Basic \
+                 credentials or a key whose role permits the statement. A result over 64 MiB is a 400.",
             )
             .accepts::<SqlJson<'_>>(&[
                 r#"{"query": "SELECT count(*) AS n FROM events WHERE event_type = $1", "parameters": ["login"]}"#,

@@ -75,8 +75,8 @@ pub(crate) fn routes() -> Routes {
 }
 
 fn omitting(route: Operation) -> Operation {
-    let description = "A comma-separated list of copies that the response leaves out: `state` or `cells` is then empty, \
-        and with `put-values` the value of each put is null.";
+    let description = "A comma-separated list of copies that the response leaves out: `state` or `cells` is then \
+        empty, and with `put-values` the value of each put is null.";
     route.header("Galoo-Omit", description, json!({"type": "string"}))
 }
 

@@ -43,11 +43,12 @@ pub(crate) fn routes(runner: Arc<dyn SqlRunner>) -> Routes {
             .named("scrapeTable", "Read a view or a rollup as Prometheus metrics")
             .about(
                 "Each numeric column becomes the metric `TABLE_COLUMN`, and the other columns become labels. More than \
-                 10,000 series, or two rows with the same labels, are a 400. The login rules are those of the SQL route.",
+                 10,000 series, or two rows with the same labels, are a 400. The login rules are those of the SQL \
+                 route.",
             )
             .query("label", "A numeric or time column that is a label. May be repeated.", labels)
             .query("max_staleness_ms", "The query may read a snapshot of up to this age.", staleness)
-            .query("timeout_ms", "The time after which the query is cancelled with a 503. The default is 10,000.", timeout)
+            .query("timeout_ms", "A longer query fails with a 503. The default is 10,000.", timeout)
             .returns_text(200, "text/plain", "The metrics in the Prometheus text format, which are never truncated.")
     });
     routes.map(|router| router.layer(Extension(runner)))

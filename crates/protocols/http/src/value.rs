@@ -54,10 +54,10 @@ impl Encoded {
     }
 }
 
-const VALUE_DESCRIPTION: &str = "A cell value. A number without a fraction or exponent is a 64-bit integer, and any other \
-    number is a float. An object or array is a JSON cell, except for three objects with one member: \
-    `{\"$bytes\":\"BASE64\"}`, `{\"$float\":\"NaN\"}` (or `\"Infinity\"`, `\"-Infinity\"`), and `{\"$json\":X}`, which makes \
-    any `X` a JSON cell.";
+const VALUE_DESCRIPTION: &str = "A cell value. A number without a fraction or exponent is a 64-bit integer, and any \
+    other number is a float. An object or array is a JSON cell, except for three objects with one member: \
+    `{\"$bytes\":\"BASE64\"}`, `{\"$float\":\"NaN\"}` (or `\"Infinity\"`, `\"-Infinity\"`), and `{\"$json\":X}`, \
+    which makes any `X` a JSON cell.";
 
 named_schema!(Encoded, "Value", |_generator| schemars::json_schema!({"description": VALUE_DESCRIPTION}));
 named_schema!(Given<'_>, "Value", |generator| Encoded::json_schema(generator));

@@ -64,15 +64,14 @@ named_schema!(EventsRequest, "AwsEventsRequest", |_generator| {
     let word = "^[A-Za-z0-9_.-]+$";
     let event = json!({
         "title": "AwsEvent",
-        "description": "A field outside this schema is stored as a property.",
+        "description": "Times are in seconds. A field outside this schema is stored as a property.",
         "type": "object",
         "required": ["event_id", "event_type", "event_name", "event_timestamp"],
         "properties": {
             "event_id": {"type": "string", "pattern": "^[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}$"},
             "event_type": {"type": "string", "pattern": word, "maxLength": EVENT_TYPE_BYTES_MAX},
             "event_name": {"type": "string", "pattern": word},
-            "event_timestamp":
-                {"type": "number", "minimum": 0, "exclusiveMaximum": EVENT_TIME_MS_END / 1_000, "description": "Seconds."},
+            "event_timestamp": {"type": "number", "minimum": 0, "exclusiveMaximum": EVENT_TIME_MS_END / 1_000},
             "event_version": {"type": ["string", "null"], "pattern": word},
             "app_version": {"type": ["string", "null"], "pattern": word},
             "event_data": {"type": ["object", "null"]},

@@ -98,6 +98,7 @@ struct Elements;
 // `properties` has the purpose that `openapi::Union` describes.
 named_schema!(Parsed, "AppendRequest", |generator| {
     let event = generator.subschema_for::<Object<EventJson<'_>>>();
+    let batch = generator.subschema_for::<Envelope<Object<EventJson<'_>>>>();
     json_schema!({
         "description": "One event, an array of events, or an object with `events`.",
         "properties": {
@@ -105,7 +106,7 @@ named_schema!(Parsed, "AppendRequest", |generator| {
             "event_type": {"type": "string"},
             "events": {"type": "array", "items": event},
         },
-        "oneOf": [event, generator.subschema_for::<Elements>(), generator.subschema_for::<Envelope<Object<EventJson<'_>>>>()],
+        "oneOf": [event, generator.subschema_for::<Elements>(), batch],
     })
 });
 

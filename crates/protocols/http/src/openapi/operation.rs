@@ -86,8 +86,8 @@ impl Operation {
 
     /// Adds the header `Idempotency-Key`.
     pub(crate) fn idempotency_key(self) -> Self {
-        let description = "A repeat within the key's window, 24 hours by default, changes nothing and returns the first \
-            result, even if that was a 409.";
+        let description = "A repeat within the key's window, 24 hours by default, changes nothing and returns the \
+            first result, even if that was a 409.";
         let schema = json!({"type": "string", "pattern": format!("^[!-~]{{1,{IDEMPOTENCY_KEY_BYTES_MAX}}}$")});
         self.header("Idempotency-Key", description, schema).fails_with(&[422])
     }

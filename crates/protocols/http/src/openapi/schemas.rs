@@ -86,6 +86,8 @@ pub(super) fn tidy(schema: &mut Value) {
     visit(schema, |schema| {
         let Some(members) = schema.as_object_mut() else { return };
         members.retain(|key, value| key != "default" || !value.is_null());
+        // This is the default, and makes some generators omit a type.
+        members.retain(|key, value| key != "additionalProperties" || *value != true);
         if let Some(Value::String(text)) = members.get_mut("description") {
             *text = text.replace('\n', " ");
         }
