@@ -244,6 +244,7 @@ def send_specific_failures(operations):
     operations["getApplication"].call(404, id="missing")
     operations["getApplication"].call(400, id="%FF")
     operations["getAuthorization"].call(404, key="missing")
+    operations["deleteAuthorization"].call(400, key="gk_" + "0" * 64)
 
 
 def main():

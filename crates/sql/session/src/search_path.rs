@@ -46,6 +46,16 @@ impl SearchPath {
         Self(if names.iter().all(|name| name == PUBLIC) { Vec::new() } else { names })
     }
 
+    /// Refuses a setting that gives the temporary tables a position among the schemas with other tables.
+    pub(crate) fn check(setting: &str) -> Result<(), SqlError> {
+        let names = || setting.split(',').map(|item| item.trim().trim_matches('"').to_ascii_lowercase());
+        if names().any(|name| name == "pg_temp") && names().any(|name| name == PUBLIC || is_user_schema(&name)) {
+            let error = SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, "pg_temp in search_path is not supported");
+            return Err(error.with_hint("omit it; temporary tables are always found first"));
+        }
+        Ok(())
+    }
+
     /// Returns the schemas of the path that exist, given a game's.
     pub(crate) fn existing(&self, schemas: &[String]) -> Vec<String> {
         if self.0.is_empty() {
@@ -194,6 +204,11 @@ impl<'a> Writer<'a> {
         let (Some(resolver), Kind::Define(define)) = (self.resolver(), &statement.kind) else {
             return Ok(Cow::Borrowed(statement));
         };
+        let reads_events = matches!(define.ddl, Ddl::Metrics(_) | Ddl::Rollup(_)) && define.destructive_tag().is_none();
+        if reads_events && let Some(schema) = resolver.find("events").await?.filter(|schema| *schema != PUBLIC) {
+            let message = format!("search_path finds {schema}.events, but this statement can read only public.events");
+            return Err(SqlError::new(sqlstate::AMBIGUOUS_COLUMN, message).with_hint("SET search_path = public first"));
+        }
         let mut define = define.as_ref().clone();
         match &mut define.ddl {
             Ddl::View(views::Statement::Create { view, .. }, written) => {

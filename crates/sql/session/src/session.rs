@@ -62,6 +62,8 @@ pub(crate) const MAX_STALENESS: &str = "galoo.max_staleness";
 const TIME_ZONE: &str = "timezone";
 
 const SEARCH_PATH: &str = "search_path";
+/// The settings that change the meaning of a statement, which `ROLLBACK TO SAVEPOINT` therefore restores.
+const RESTORED: [&str; 2] = [TIME_ZONE, SEARCH_PATH];
 
 /// The settings with which PostgreSQL changes a session's rights.
 const ROLE_SETTINGS: [&str; 2] = ["role", "session_authorization"];
@@ -157,9 +159,9 @@ pub struct Settings {
     pub(crate) has_plain_times: bool,
 }
 
-/// The values of `SET TIME ZONE` and `SET LOCAL TIME ZONE` at a savepoint.
+/// The session and local values of the settings that a savepoint restores.
 #[derive(Debug, Clone)]
-pub struct SavedZone([Option<String>; 2]);
+pub struct SavedSettings([[Option<String>; RESTORED.len()]; 2]);
 
 fn unknown(name: &str) -> SqlError {
     SqlError::new(sqlstate::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
@@ -245,16 +247,18 @@ impl Settings {
         self.get(TIME_ZONE).and_then(|name| Zone::for_session(&name).ok()).unwrap_or_default()
     }
 
-    /// Saves the time zone at a savepoint.
-    pub fn save_zone(&self) -> SavedZone {
-        SavedZone([&self.session, &self.local].map(|level| level.get(TIME_ZONE).cloned()))
+    /// Saves the settings that a savepoint restores.
+    pub fn save(&self) -> SavedSettings {
+        SavedSettings([&self.session, &self.local].map(|level| RESTORED.map(|name| level.get(name).cloned())))
     }
 
-    /// Returns to a saved time zone.
-    pub fn restore_zone(&mut self, saved: SavedZone) {
-        for (level, value) in [&mut self.session, &mut self.local].into_iter().zip(saved.0) {
-            level.remove(TIME_ZONE);
-            level.extend(value.map(|value| (TIME_ZONE.to_owned(), value)));
+    /// Returns to saved settings.
+    pub fn restore(&mut self, saved: SavedSettings) {
+        for (level, values) in [&mut self.session, &mut self.local].into_iter().zip(saved.0) {
+            for (name, value) in RESTORED.into_iter().zip(values) {
+                level.remove(name);
+                level.extend(value.map(|value| (name.to_owned(), value)));
+            }
         }
     }
 
@@ -435,6 +439,9 @@ impl Settings {
     }
 
     fn check(&mut self, name: &str, value: &str) -> Result<String, SqlError> {
+        if name.eq_ignore_ascii_case(SEARCH_PATH) {
+            SearchPath::check(value)?;
+        }
         let invalid = || {
             SqlError::new(
                 sqlstate::INVALID_PARAMETER_VALUE,

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, CastKind, DataType, Expr, FunctionArg, FunctionArguments, Ident, ObjectName, Query, Select, SelectItem,
-    TableFactor, TableFunctionArgs, TableWithJoins, Value, ValueWithSpan,
+    AccessExpr, CastKind, DataType, Expr, FunctionArg, Ident, ObjectName, Query, Select, SelectItem, TableFactor,
+    TableFunctionArgs, TableWithJoins, Value, ValueWithSpan,
 };
 use galoo_pgtypes::Type;
 pub(crate) use galoo_query::semantics::build::{
@@ -88,23 +88,14 @@ pub(crate) fn select_all(table: TableFactor) -> Query {
     select(vec![wildcard()], only(table), None)
 }
 
-/// Repairs `t.column[1]` and `t.user`, in which sqlparser takes `t` for a column and `user` for a function.
+/// Repairs `t.column[1]`, in which sqlparser takes `t` for a column and `column` for its field.
 pub(crate) fn qualify_subscripted(expr: &mut Expr) {
-    let Expr::CompoundFieldAccess { root, access_chain } = expr else { return };
-    let column = match access_chain.first() {
-        Some(AccessExpr::Dot(Expr::Identifier(column))) => Some(column),
-        Some(AccessExpr::Dot(Expr::Function(keyword))) if keyword.args == FunctionArguments::None => {
-            keyword.name.0.first().and_then(|name| name.as_ident())
-        }
-        _ => None,
-    };
-    let (Expr::Identifier(table), Some(column)) = (&**root, column) else { return };
-    let qualified = Expr::CompoundIdentifier(vec![table.clone(), column.clone()]);
-    access_chain.remove(0);
-    if access_chain.is_empty() {
-        *expr = qualified;
-    } else {
-        **root = nested(qualified);
+    if let Expr::CompoundFieldAccess { root, access_chain } = expr
+        && let Expr::Identifier(table) = &**root
+        && let Some(AccessExpr::Dot(Expr::Identifier(column))) = access_chain.first()
+    {
+        **root = nested(Expr::CompoundIdentifier(vec![table.clone(), column.clone()]));
+        access_chain.remove(0);
     }
 }
 

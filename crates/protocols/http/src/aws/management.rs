@@ -347,6 +347,9 @@ async fn delete_key(
     Manager(node): Manager,
     Path((id, key_id)): Path<(String, String)>,
 ) -> Result<impl IntoResponse, AwsError> {
+    if galoo_auth::ApiKeyHash::of(&key_id).is_some() {
+        return Err(AwsError::invalid_parameter("the path has a key's ApiKeyValue; give its ApiKeyId"));
+    }
     let keys = authorizations(&node, &id).await?;
     if keys.iter().any(|key| key.id == key_id) {
         match node.catalog().revoke_api_key(&id, &key_id).await {

@@ -101,7 +101,7 @@ pub fn text_of<T: Clone + SyntaxNode + ToString>(query: &T) -> String {
         type Break = ();
 
         fn pre_visit_value(&mut self, value: &mut ValueWithSpan) -> ControlFlow<()> {
-            if let Value::SingleQuotedString(text) = &mut value.value {
+            if let Value::SingleQuotedString(text) | Value::NationalStringLiteral(text) = &mut value.value {
                 *text = text.replace('\'', "''");
             }
             ControlFlow::Continue(())

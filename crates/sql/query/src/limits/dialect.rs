@@ -5,7 +5,7 @@
 //! argument name. This dialect requires such names to be identifiers, as DataFusion does, and counts the remaining
 //! attempts against a budget.
 //!
-//! It also accepts some PostgreSQL syntax that sqlparser rejects or misreads: see [`tokens`] and [`infix`].
+//! It also accepts some PostgreSQL syntax that sqlparser rejects or misreads: see [`tokens`], [`prefix`] and [`infix`].
 
 mod tokens;
 
@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::{
     dialect::{Dialect, PostgreSqlDialect, Precedence},
     keywords::Keyword,
     parser::{Parser, ParserError},
-    tokenizer::TokenWithSpan,
+    tokenizer::{Token, TokenWithSpan},
 };
 use galoo_tokens::tokenize;
 
@@ -67,6 +67,38 @@ pub fn check_parse_time(tokens: Vec<TokenWithSpan>, bytes: usize) -> Result<(), 
 fn with_budget(dialect: &'static Bounded, tokens: Vec<TokenWithSpan>, bytes: usize) -> Parser<'static> {
     ATTEMPTS_LEFT.set(ATTEMPTS_BASE + ATTEMPTS_PER_BYTE * bytes);
     Parser::new(dialect).with_tokens_with_locations(tokens)
+}
+
+/// Parses a prefix operator with PostgreSQL's precedence, and the column in `t.user`, which sqlparser reads as a call.
+fn prefix(parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
+    // A sign binds more tightly than `^`, and the other operators less tightly than `+`.
+    let operator = |token: &Token| match token {
+        Token::Minus => Some((UnaryOperator::Minus, Precedence::Caret)),
+        Token::Plus => Some((UnaryOperator::Plus, Precedence::Caret)),
+        Token::Tilde => Some((UnaryOperator::BitwiseNot, Precedence::PgOther)),
+        Token::AtSign => Some((UnaryOperator::PGAbs, Precedence::PgOther)),
+        Token::PGSquareRoot => Some((UnaryOperator::PGSquareRoot, Precedence::PgOther)),
+        Token::PGCubeRoot => Some((UnaryOperator::PGCubeRoot, Precedence::PgOther)),
+        _ => None,
+    };
+    let next = &parser.peek_token_ref().token;
+    if matches!(next, Token::Word(word) if word.keyword == Keyword::USER)
+        && parser.get_current_token().token == Token::Period
+    {
+        return Some(parser.parse_identifier().map(Expr::Identifier));
+    }
+    let (op, precedence) = operator(next)?;
+    parser.advance_token();
+
+    // A stored definition is formatted without a space after the operator, and `--` would begin a comment.
+    let needs_parentheses = operator(&parser.peek_token_ref().token).is_some();
+    let operand = parser.parse_subexpr(PostgreSqlDialect {}.prec_value(precedence)).map(Box::new);
+    Some(
+        operand.map(|expr| Expr::UnaryOp {
+            op,
+            expr: if needs_parentheses { Box::new(Expr::Nested(expr)) } else { expr },
+        }),
+    )
 }
 
 /// Parses `BETWEEN SYMMETRIC` and `IS JSON`, which sqlparser lacks, and `IS DISTINCT FROM`, whose right operand it
@@ -140,9 +172,12 @@ impl Dialect for Bounded {
         PostgreSqlDialect {}.dialect()
     }
 
-    fn parse_prefix(&self, _: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         ATTEMPTS_LEFT.set(ATTEMPTS_LEFT.get().saturating_sub(1));
-        (ATTEMPTS_LEFT.get() == 0).then_some(Err(ParserError::RecursionLimitExceeded))
+        if ATTEMPTS_LEFT.get() == 0 {
+            return Some(Err(ParserError::RecursionLimitExceeded));
+        }
+        if self.parses_arguments_twice { None } else { prefix(parser) }
     }
 
     fn parse_infix(&self, parser: &mut Parser, left: &Expr, _: u8) -> Option<Result<Expr, ParserError>> {

@@ -25,6 +25,11 @@ pub struct Define {
 
 /// Parses a statement that begins with `CREATE`, `ALTER` or `DROP` and is of no other [`Kind`].
 pub(super) fn parse(words: Tokens<'_>) -> Result<Kind, SqlError> {
+    // A definition is stored as formatted text, and sqlparser takes such a quote for an escaped one.
+    let loses_a_quote = |name: &str| name.contains("\"\"") || name.contains("\\\"");
+    if words.items.iter().any(|token| matches!(token, Token::Word(word) if loses_a_quote(&word.value))) {
+        return Err(unsupported("defining a name with a double quote after another or after a backslash"));
+    }
     let mut parser = limits::parser_of(words.located().collect(), words.text().len())?;
     let Some(ddl) = Ddl::read(&mut parser).map_err(define_error)? else {
         return Err(unsupported(&format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase()));

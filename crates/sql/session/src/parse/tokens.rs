@@ -44,6 +44,16 @@ impl<'a> Source<'a> {
         });
         let (items, positions): (Vec<Token>, Vec<Position>) = located.unzip();
         items.split(|token| *token == Token::SemiColon).try_for_each(limits::check_tokens)?;
+        // sqlparser reads `0b11` as 0 with an alias, and `0x10` as bytes.
+        let has_base = |position: &Position| {
+            matches!(
+                text.as_bytes()[position.bytes.start..],
+                [b'0', b'b' | b'B' | b'o' | b'O', b'0'..=b'9' | b'_', ..] | [b'0', b'x' | b'X', ..]
+            )
+        };
+        if positions.iter().any(has_base) {
+            return Err(super::unsupported("a binary, octal or hexadecimal integer").with_hint("write it in decimal"));
+        }
         Ok(Self { text, items, positions })
     }
 

@@ -10,7 +10,7 @@ use std::{
 
 use galoo_pgtypes::sqlstate;
 
-use super::{Identity, SavedZone, Settings, TransactionState};
+use super::{Identity, SavedSettings, Settings, TransactionState};
 use crate::{Shared, SqlError, access::Access, parse::Kind, write::Writer};
 
 /// Maximum number of [`Savepoint`]s. A further one replaces the oldest.
@@ -52,7 +52,7 @@ pub trait SessionObjects: Send {
 struct Savepoint {
     name: String,
     cursor_count: u64,
-    zone: SavedZone,
+    settings: SavedSettings,
 }
 
 /// The session of one connection.
@@ -212,8 +212,8 @@ impl Session {
         if self.savepoints.len() == SAVEPOINTS_MAX {
             self.savepoints.pop_front();
         }
-        let zone = self.lock_settings().save_zone();
-        self.savepoints.push_back(Savepoint { name: name.to_owned(), cursor_count: objects.cursor_count(), zone });
+        let settings = self.lock_settings().save();
+        self.savepoints.push_back(Savepoint { name: name.to_owned(), cursor_count: objects.cursor_count(), settings });
     }
 
     /// Removes the latest savepoint with this name, and all later ones.
@@ -231,7 +231,7 @@ impl Session {
         if let Some(index) = self.savepoints.iter().rposition(|savepoint| savepoint.name == name) {
             self.savepoints.truncate(index + 1);
             objects.close_cursors_since(self.savepoints[index].cursor_count);
-            self.lock_settings().restore_zone(self.savepoints[index].zone.clone());
+            self.lock_settings().restore(self.savepoints[index].settings.clone());
         }
         Ok(())
     }
