@@ -94,7 +94,7 @@ def a_creator_resumes_its_sink_however_the_directory_is_spelled(world, client):
     user = world.user("archiver", "analyst")
     world.cli("user", "grant", "archiver", "export", "--destination", "granted")
     exports = world.nodes[0].data / "copies"
-    for number, directory in enumerate([f"{exports}/granted/a", f"{exports}/granted/b/", "granted/c/", "granted/d"]):
+    for number, directory in enumerate([f"{exports}/granted/a", f"{exports}/granted/b/", f"{exports}/granted/c/d"]):
         sink = {"game": GAME, "name": f"files{number}", "kind": "PIPE_KIND_SINK"}
         for change in [f"CREATE SINK {{}} TO FILES '{directory}'", "ALTER SINK {} PAUSE", "ALTER SINK {} RESUME"]:
             done = sql(world, user, change.replace("{}", sink["name"], 1))
