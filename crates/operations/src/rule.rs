@@ -54,7 +54,7 @@ impl Need {
     }
 }
 
-/// What an operation needs besides a login, and how the audit log describes it. The default needs and records nothing.
+/// The permissions and the audit entry of an operation. The default requires only a login, and is not audited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
     action: Cow<'static, str>,

@@ -273,7 +273,9 @@ impl<'a> StoredJson<'a> {
 
 /// Joins the node's pages into one response.
 async fn collect(mut pages: Pages) -> Result<Vec<u8>, ApiError> {
-    let (mut events, mut bytes, mut cursor) = (Vec::new(), 0, None);
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut cursor = None;
     while bytes < RESPONSE_BYTES_MAX {
         let Some(page) = pages.next().await else { break };
         let page = page.map_err(ApiError::of_read)?;

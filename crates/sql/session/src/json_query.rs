@@ -78,9 +78,10 @@ impl JsonQueries {
         }
 
         let statement = parse::statement(&request.text)?;
-        let (kind, needed, given) = (&statement.kind, statement.parameter_count, request.parameters.len());
-        if needed != given {
-            let message = format!("the statement has {needed} parameters, but {given} were given");
+        let kind = &statement.kind;
+        let (expected, actual) = (statement.parameter_count, request.parameters.len());
+        if expected != actual {
+            let message = format!("the statement has {expected} parameters, but {actual} were given");
             return Err(SqlError::new(sqlstate::UNDEFINED_PARAMETER, message));
         }
 

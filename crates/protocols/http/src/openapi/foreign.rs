@@ -99,8 +99,8 @@ pub(crate) struct SqlResponse {
     /// PostgreSQL's text.
     #[schemars(extend("items" = {"type": "array", "items": {}}))]
     rows: Vec<Vec<Value>>,
-    /// What a correction of events has skipped, the properties of a definition that no event has yet, and the mistyped
-    /// values that a rollup or view has read as null.
+    /// Warnings about events that an `UPDATE` or `DELETE` skipped, properties without values, and values of the wrong
+    /// type that a rollup or view read as null.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
