@@ -68,6 +68,8 @@ def stored_sql(binary):
 
         saved = api.call("POST", "sql", {"query": f"SELECT {IN_TOKYO} FROM events", "plain_times": True})
         expect_equal(saved["rows"], [["2026-03-01T21:00:00"]], "a query that the console has saved")
+        saved = api.call("POST", "sql", {"query": "SELECT -2^2, ~1+1", "plain_times": True})
+        expect_equal(saved["rows"], [[-4, -1]], "its prefix operators")
 
 
 def stored_keys(binary):

@@ -59,7 +59,7 @@ pub(crate) use self::{
     window::{window_calls, window_function},
 };
 pub use self::{
-    dialect::{check_parse_time, parser, parser_of},
+    dialect::{Grammar, check_parse_time, parser, parser_of},
     plan::check_plan,
     size::split_result,
     syntax::{check_syntax, check_tokens, is_shallow},

@@ -9,6 +9,7 @@ pub(crate) mod rows;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::StreamExt;
+use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::value::Value;
 use tokio::{sync::Semaphore, time::Instant};
@@ -77,7 +78,7 @@ impl JsonQueries {
             ));
         }
 
-        let statement = parse::statement(&request.text)?;
+        let statement = parse::statement_in(&request.text, Grammar::of_saved(!request.has_plain_times))?;
         let kind = &statement.kind;
         let (expected, actual) = (statement.parameter_count, request.parameters.len());
         if expected != actual {

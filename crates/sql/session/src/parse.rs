@@ -35,6 +35,7 @@ pub(crate) mod write;
 use std::{borrow::Cow, sync::Arc};
 
 use datafusion::sql::sqlparser::tokenizer::Token;
+use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 
 #[cfg(test)]
@@ -234,7 +235,11 @@ fn has_webhook_secret(text: &str) -> bool {
 /// # Errors
 /// The text cannot be tokenized, or exceeds a limit.
 pub fn statements(sql: &str) -> Result<Vec<Statement>, SqlError> {
-    let source = Source::new(sql)?;
+    statements_in(sql, Grammar::Current)
+}
+
+fn statements_in(sql: &str, grammar: Grammar) -> Result<Vec<Statement>, SqlError> {
+    let source = Source::in_grammar(sql, grammar)?;
     let mut rest = source.tokens();
     let mut statements = Vec::new();
     let mut start = 0;
@@ -260,13 +265,17 @@ pub fn statements(sql: &str) -> Result<Vec<Statement>, SqlError> {
 /// # Errors
 /// It has not, or [`statements`] fails.
 pub fn statement(sql: &str) -> Result<Statement, SqlError> {
-    let [statement] = statements(sql)?.try_into().map_err(|_| syntax_error("expected exactly one statement"))?;
+    statement_in(sql, Grammar::Current)
+}
+
+pub(crate) fn statement_in(sql: &str, grammar: Grammar) -> Result<Statement, SqlError> {
+    let [statement] = statements_in(sql, grammar)?.try_into().map_err(|_| syntax_error("expected exactly one statement"))?;
     Ok(statement)
 }
 
 /// Parses a text that must be one `SELECT` without parameters, such as the stored query of an alert.
-pub(crate) fn select(sql: &str, other: impl FnOnce() -> SqlError) -> Result<Parsed, SqlError> {
-    let statement = statement(sql)?;
+pub(crate) fn select(sql: &str, grammar: Grammar, other: impl FnOnce() -> SqlError) -> Result<Parsed, SqlError> {
+    let statement = statement_in(sql, grammar)?;
     if statement.parameter_count > 0 {
         return Err(SqlError::new(sqlstate::UNDEFINED_PARAMETER, "the query of an alert cannot have parameters"));
     }

@@ -17,6 +17,7 @@ use std::{
 };
 
 use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan};
+use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{Alert, PipeKind, TopicSettings, pipe::Definition};
 use galoo_query::assumed_types::Purpose;
@@ -118,7 +119,7 @@ impl PipeChange {
 /// warning for each of its properties that no event has yet. Also checks the columns that its templates name.
 async fn check_alert_query(shared: &Shared, identity: &Identity, alert: &Alert) -> Result<Vec<String>, SqlError> {
     let not_a_query = || SqlError::new(sqlstate::SYNTAX_ERROR, "the condition of an alert must be one SELECT query");
-    let parsed = parse::select(&alert.query, not_a_query)?.of_alert(Purpose::NewQuery);
+    let parsed = parse::select(&alert.query, Grammar::Current, not_a_query)?.of_alert(Purpose::NewQuery);
     let settings = Arc::new(Mutex::new(Settings::default()));
     let planned = plan::plan(shared, identity, &settings, &parsed, false).await?;
     // An alert runs without a client, so nothing would filter the rows of these tables.

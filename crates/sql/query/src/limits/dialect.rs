@@ -37,21 +37,42 @@ thread_local! {
     static ATTEMPTS_LEFT: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Creates a parser for `sql` that fails with [`ParserError::RecursionLimitExceeded`] instead of taking very long. Use
-/// it at once, on this thread.
+/// The rules by which a text is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grammar {
+    /// For new statements: prefix operators have PostgreSQL's precedence. The tree has parentheses wherever that
+    /// matters, so its formatted text means the same in both grammars.
+    Current,
+    /// For stored SQL, which must keep its results: `-2^2` is -4, and `~a + 1` is `(~a) + 1`.
+    Stored,
+}
+
+impl Grammar {
+    /// Returns the grammar of an alert, a schedule or a saved query, which are stored as they were typed.
+    pub fn of_saved(has_zoned_times: bool) -> Self {
+        if has_zoned_times { Self::Current } else { Self::Stored }
+    }
+}
+
+/// Creates a parser for the stored text `sql` that fails with [`ParserError::RecursionLimitExceeded`] instead of taking
+/// very long. Use it at once, on this thread.
 ///
 /// # Errors
 /// The text cannot be tokenized.
 pub fn parser(sql: &str) -> Result<Parser<'static>, ParserError> {
-    parser_of(tokenize(sql)?, sql.len())
+    parser_of(tokenize(sql)?, sql.len(), Grammar::Stored)
 }
 
 /// Like [`parser`], for the tokens of a text of `bytes`.
 ///
 /// # Errors
 /// The tokens have a clause that is not supported.
-pub fn parser_of(tokens: Vec<TokenWithSpan>, bytes: usize) -> Result<Parser<'static>, ParserError> {
-    Ok(with_budget(&Bounded { parses_arguments_twice: false }, tokens::normalize(tokens)?, bytes))
+pub fn parser_of(tokens: Vec<TokenWithSpan>, bytes: usize, grammar: Grammar) -> Result<Parser<'static>, ParserError> {
+    let dialect = match grammar {
+        Grammar::Current => &Bounded(Some(Grammar::Current)),
+        Grammar::Stored => &Bounded(Some(Grammar::Stored)),
+    };
+    Ok(with_budget(dialect, tokens::normalize(tokens)?, bytes))
 }
 
 /// Checks that sqlparser's own PostgreSQL dialect, which other libraries use, finishes in bounded time with the tokens of
@@ -60,7 +81,7 @@ pub fn parser_of(tokens: Vec<TokenWithSpan>, bytes: usize) -> Result<Parser<'sta
 /// # Errors
 /// [`ParserError::RecursionLimitExceeded`] if it does not. Syntax errors are left to the other parser.
 pub fn check_parse_time(tokens: Vec<TokenWithSpan>, bytes: usize) -> Result<(), ParserError> {
-    let _ = with_budget(&Bounded { parses_arguments_twice: true }, tokens, bytes).parse_statements();
+    let _ = with_budget(&Bounded(None), tokens, bytes).parse_statements();
     if ATTEMPTS_LEFT.get() == 0 { Err(ParserError::RecursionLimitExceeded) } else { Ok(()) }
 }
 
@@ -69,36 +90,42 @@ fn with_budget(dialect: &'static Bounded, tokens: Vec<TokenWithSpan>, bytes: usi
     Parser::new(dialect).with_tokens_with_locations(tokens)
 }
 
-/// Parses a prefix operator with PostgreSQL's precedence, and the column in `t.user`, which sqlparser reads as a call.
-fn prefix(parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
-    // A sign binds more tightly than `^`, and the other operators less tightly than `+`.
+/// Parses a prefix operator, and the column in `t.user`, which sqlparser reads as a call.
+fn prefix(parser: &mut Parser<'_>, grammar: Grammar) -> Result<Option<Expr>, ParserError> {
     let operator = |token: &Token| match token {
-        Token::Minus => Some((UnaryOperator::Minus, Precedence::Caret)),
-        Token::Plus => Some((UnaryOperator::Plus, Precedence::Caret)),
-        Token::Tilde => Some((UnaryOperator::BitwiseNot, Precedence::PgOther)),
-        Token::AtSign => Some((UnaryOperator::PGAbs, Precedence::PgOther)),
-        Token::PGSquareRoot => Some((UnaryOperator::PGSquareRoot, Precedence::PgOther)),
-        Token::PGCubeRoot => Some((UnaryOperator::PGCubeRoot, Precedence::PgOther)),
+        Token::Minus => Some(UnaryOperator::Minus),
+        Token::Plus => Some(UnaryOperator::Plus),
+        Token::Tilde => Some(UnaryOperator::BitwiseNot),
+        Token::AtSign => Some(UnaryOperator::PGAbs),
+        Token::PGSquareRoot => Some(UnaryOperator::PGSquareRoot),
+        Token::PGCubeRoot => Some(UnaryOperator::PGCubeRoot),
         _ => None,
     };
     let next = &parser.peek_token_ref().token;
     if matches!(next, Token::Word(word) if word.keyword == Keyword::USER)
         && parser.get_current_token().token == Token::Period
     {
-        return Some(parser.parse_identifier().map(Expr::Identifier));
+        return parser.parse_identifier().map(|name| Some(Expr::Identifier(name)));
     }
-    let (op, precedence) = operator(next)?;
+    let Some(op) = operator(next) else { return Ok(None) };
     parser.advance_token();
 
-    // A stored definition is formatted without a space after the operator, and `--` would begin a comment.
-    let needs_parentheses = operator(&parser.peek_token_ref().token).is_some();
-    let operand = parser.parse_subexpr(PostgreSqlDialect {}.prec_value(precedence)).map(Box::new);
-    Some(
-        operand.map(|expr| Expr::UnaryOp {
-            op,
-            expr: if needs_parentheses { Box::new(Expr::Nested(expr)) } else { expr },
-        }),
-    )
+    // In PostgreSQL, a sign binds more tightly than `^`, and the other operators less tightly than `+`.
+    let is_sign = matches!(op, UnaryOperator::Minus | UnaryOperator::Plus);
+    let precedence = match (grammar, is_sign) {
+        (Grammar::Current, true) => Precedence::Caret,
+        (Grammar::Current, false) => Precedence::PgOther,
+        (Grammar::Stored, true) => Precedence::MulDivModOp,
+        (Grammar::Stored, false) => Precedence::PlusMinus,
+    };
+    // The formatter writes no space after the operator, and `--` would begin a comment.
+    let has_second_operator = operator(&parser.peek_token_ref().token).is_some();
+    let operand = parser.parse_subexpr(PostgreSqlDialect {}.prec_value(precedence))?;
+
+    let nested_if = |is_nested: bool, expr: Expr| if is_nested { Expr::Nested(Box::new(expr)) } else { expr };
+    let is_compound = grammar == Grammar::Current && matches!(operand, Expr::BinaryOp { .. });
+    let applied = Expr::UnaryOp { op, expr: Box::new(nested_if(has_second_operator || is_compound, operand)) };
+    Ok(Some(nested_if(parser.peek_token_ref().token == Token::Caret, applied)))
 }
 
 /// Parses `BETWEEN SYMMETRIC` and `IS JSON`, which sqlparser lacks, and `IS DISTINCT FROM`, whose right operand it
@@ -152,11 +179,9 @@ fn copy(expr: &Expr) -> Result<Box<Expr>, ParserError> {
     if ATTEMPTS_LEFT.get() == 0 { Err(ParserError::RecursionLimitExceeded) } else { Ok(Box::new(expr.clone())) }
 }
 
+/// Without a grammar, it parses exactly as sqlparser's own dialect does.
 #[derive(Debug)]
-struct Bounded {
-    /// Whether to parse exactly as sqlparser's own dialect does.
-    parses_arguments_twice: bool,
-}
+struct Bounded(Option<Grammar>);
 
 macro_rules! as_postgres {
     ($($feature:ident)*) => {
@@ -177,15 +202,15 @@ impl Dialect for Bounded {
         if ATTEMPTS_LEFT.get() == 0 {
             return Some(Err(ParserError::RecursionLimitExceeded));
         }
-        if self.parses_arguments_twice { None } else { prefix(parser) }
+        prefix(parser, self.0?).transpose()
     }
 
     fn parse_infix(&self, parser: &mut Parser, left: &Expr, _: u8) -> Option<Result<Expr, ParserError>> {
-        if self.parses_arguments_twice { None } else { infix(parser, left).transpose() }
+        self.0.and_then(|_| infix(parser, left).transpose())
     }
 
     fn supports_named_fn_args_with_expr_name(&self) -> bool {
-        self.parses_arguments_twice
+        self.0.is_none()
     }
 
     fn identifier_quote_style(&self, identifier: &str) -> Option<char> {

@@ -12,6 +12,7 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan},
 };
 use futures::StreamExt;
+use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_pipes::{Host, Occurrence, QueryLimits, QueryRows, RunFailure, RunOutput};
 use galoo_query::assumed_types::Purpose;
@@ -126,7 +127,7 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
         pid: slot.pid,
         access: Access::unchecked(),
     };
-    let query = parse_select(sql)?;
+    let query = parse_select(sql, Grammar::of_saved(limits.has_zoned_times))?;
     tokio::select! {
         _ = cancels.changed() => Err(canceled("user request")),
         result = Box::pin(select(shared, &identity, query, limits)) => result,
@@ -134,8 +135,8 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
 }
 
 /// Loads the query of an alert.
-fn parse_select(sql: &str) -> Result<Parsed, SqlError> {
-    parse::select(sql, || SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert must be a SELECT"))
+fn parse_select(sql: &str, grammar: Grammar) -> Result<Parsed, SqlError> {
+    parse::select(sql, grammar, || SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert must be a SELECT"))
 }
 
 /// Rejects `pg_cancel_backend`, the only function with an effect outside its session.
@@ -224,7 +225,7 @@ mod tests {
     #[test]
     fn only_a_select_is_accepted() {
         for query in ["SELECT 1", "WITH t AS (SELECT 1) SELECT * FROM t", "VALUES (1)"] {
-            assert!(parse_select(query).is_ok(), "{query}");
+            assert!(parse_select(query, Grammar::Current).is_ok(), "{query}");
         }
         for other in [
             "INSERT INTO events (player_id) VALUES ('a')",
@@ -239,7 +240,7 @@ mod tests {
             "SET statement_timeout = 0",
             "",
         ] {
-            assert!(parse_select(other).is_err(), "{other}");
+            assert!(parse_select(other, Grammar::Current).is_err(), "{other}");
         }
     }
 

@@ -30,7 +30,7 @@ pub(super) fn parse(words: Tokens<'_>) -> Result<Kind, SqlError> {
     if words.items.iter().any(|token| matches!(token, Token::Word(word) if loses_a_quote(&word.value))) {
         return Err(unsupported("defining a name with a double quote after another or after a backslash"));
     }
-    let mut parser = limits::parser_of(words.located().collect(), words.text().len())?;
+    let mut parser = limits::parser_of(words.located().collect(), words.text().len(), words.grammar)?;
     let Some(ddl) = Ddl::read(&mut parser).map_err(define_error)? else {
         return Err(unsupported(&format!("{} {}", words.at(0), words.at(1)).trim().to_ascii_uppercase()));
     };

@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, SecondsFormat};
 use datafusion::sql::sqlparser::tokenizer::Token;
+use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     pipes::{Schedule, schedule::Timing},
@@ -70,7 +71,7 @@ fn with_time(sql: &str, at_ms: i64) -> Result<String, SqlError> {
     let time = DateTime::from_timestamp_millis(at_ms).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true);
     let mut text = String::new();
     let mut copied = 0;
-    let source = Source::new(sql)?;
+    let source = Source::in_grammar(sql, Grammar::Stored)?;
     let tokens = source.tokens();
     for (window, positions) in tokens.items.windows(3).zip(tokens.positions.windows(3)) {
         if let [Token::Word(word), Token::LParen, Token::RParen] = window
@@ -87,9 +88,9 @@ fn with_time(sql: &str, at_ms: i64) -> Result<String, SqlError> {
 
 /// Loads a schedule's SQL for its occurrence at `at_ms`. Fails unless it is one query for a report, or else statements
 /// that a schedule may run.
-pub(crate) fn statements(sql: &str, at_ms: i64, is_report: bool) -> Result<Vec<Statement>, SqlError> {
+pub(crate) fn statements(sql: &str, grammar: Grammar, at_ms: i64, is_report: bool) -> Result<Vec<Statement>, SqlError> {
     let unsupported = |message: &str| SqlError::new(sqlstate::FEATURE_NOT_SUPPORTED, message);
-    let statements = super::statements(&with_time(sql, at_ms)?)?;
+    let statements = super::statements_in(&with_time(sql, at_ms)?, grammar)?;
     if !(1..=STATEMENTS_MAX).contains(&statements.len()) {
         let message = format!("the schedule has {} statements; it must have 1 to {STATEMENTS_MAX}", statements.len());
         return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
@@ -187,10 +188,10 @@ mod tests {
     #[test]
     fn a_schedule_runs_only_statements_without_secrets_or_session_state() {
         for sql in ["DELETE FROM t; INSERT INTO t SELECT 1;", "DROP VIEW v", "COPY events TO 'd' (FORMAT iceberg)"] {
-            assert!(statements(sql, 0, false).is_ok(), "{sql}");
-            assert!(statements(sql, 0, true).is_err(), "{sql}");
+            assert!(statements(sql, Grammar::Current, 0, false).is_ok(), "{sql}");
+            assert!(statements(sql, Grammar::Current, 0, true).is_err(), "{sql}");
         }
-        assert!(statements("SELECT 1", 0, true).is_ok());
+        assert!(statements("SELECT 1", Grammar::Current, 0, true).is_ok());
         for (sql, is_report) in [
             ("", false),
             ("SELECT 1", false),
@@ -204,7 +205,7 @@ mod tests {
             ("COPY t FROM STDIN", false),
             ("COPY events TO 'd'", false),
         ] {
-            assert!(statements(sql, 0, is_report).is_err(), "{sql}");
+            assert!(statements(sql, Grammar::Current, 0, is_report).is_err(), "{sql}");
         }
     }
 }

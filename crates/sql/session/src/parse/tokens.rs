@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 use galoo_pgtypes::sqlstate;
-use galoo_query::limits::{self, TOO_COMPLEX};
+use galoo_query::limits::{self, Grammar, TOO_COMPLEX};
 use galoo_tokens::Offsets;
 
 use super::syntax_error;
@@ -25,11 +25,16 @@ pub(super) struct Source<'a> {
     text: &'a str,
     items: Vec<Token>,
     positions: Vec<Position>,
+    grammar: Grammar,
 }
 
 impl<'a> Source<'a> {
-    /// Tokenizes a text, and checks that each of its statements is safe to parse.
+    /// Tokenizes a new text, and checks that each of its statements is safe to parse.
     pub(super) fn new(text: &'a str) -> Result<Self, SqlError> {
+        Self::in_grammar(text, Grammar::Current)
+    }
+
+    pub(super) fn in_grammar(text: &'a str, grammar: Grammar) -> Result<Self, SqlError> {
         let tokens = galoo_tokens::tokenize_at_most(text, TEXT_TOKENS_MAX)?;
         if tokens.len() > TEXT_TOKENS_MAX {
             let message =
@@ -51,14 +56,14 @@ impl<'a> Source<'a> {
                 [b'0', b'b' | b'B' | b'o' | b'O', b'0'..=b'9' | b'_', ..] | [b'0', b'x' | b'X', ..]
             )
         };
-        if positions.iter().any(has_base) {
+        if grammar == Grammar::Current && positions.iter().any(has_base) {
             return Err(super::unsupported("a binary, octal or hexadecimal integer").with_hint("write it in decimal"));
         }
-        Ok(Self { text, items, positions })
+        Ok(Self { text, items, positions, grammar })
     }
 
     pub(super) fn tokens(&self) -> Tokens<'_> {
-        Tokens { source: self.text, items: &self.items, positions: &self.positions }
+        Tokens { source: self.text, items: &self.items, positions: &self.positions, grammar: self.grammar }
     }
 }
 
@@ -78,6 +83,7 @@ pub(super) struct Tokens<'a> {
     pub(super) items: &'a [Token],
     /// The position of each of `items` in `source`.
     pub(super) positions: &'a [Position],
+    pub(super) grammar: Grammar,
 }
 
 impl<'a> Tokens<'a> {
@@ -174,7 +180,7 @@ impl<'a> Tokens<'a> {
     /// Consumes the next `count` tokens and returns them.
     pub(super) fn advance(&mut self, count: usize) -> Self {
         let count = count.min(self.items.len());
-        let taken = Self { source: self.source, items: &self.items[..count], positions: &self.positions[..count] };
+        let taken = Self { items: &self.items[..count], positions: &self.positions[..count], ..*self };
         self.items = &self.items[count..];
         self.positions = &self.positions[count..];
         taken

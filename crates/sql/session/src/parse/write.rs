@@ -9,6 +9,7 @@ use datafusion::sql::sqlparser::{
     ast::{Expr, Query, TableWithJoins, UnaryOperator, Value, With},
     tokenizer::Token,
 };
+use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_query::schemas::{is_user_schema, stored_name};
 
@@ -402,7 +403,7 @@ impl Cell {
 
     /// Loads a column's default. A column without one defaults to null.
     pub(crate) fn of_default(default: Option<&str>) -> Result<Self, SqlError> {
-        default.map_or(Ok(Self::Null), |text| Self::of(tokens::Source::new(text)?.tokens()))
+        default.map_or(Ok(Self::Null), |text| Self::of(tokens::Source::in_grammar(text, Grammar::Stored)?.tokens()))
     }
 
     /// Returns the cell as an expression, in which `DEFAULT` is null.

@@ -11,6 +11,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_pipes::{FailureKind, Occurrence, RunFailure, RunOutput};
 use tokio::{
@@ -109,7 +110,8 @@ impl<'a> Run<'a> {
     async fn run(&mut self) -> Result<RunOutput, SqlError> {
         self.authorize().await?;
         let Occurrence { schedule, at_ms, .. } = self.occurrence;
-        let statements = schedule::statements(&schedule.query, *at_ms, schedule.webhook.is_some())?;
+        let grammar = Grammar::of_saved(schedule.has_zoned_times);
+        let statements = schedule::statements(&schedule.query, grammar, *at_ms, schedule.webhook.is_some())?;
         let mut tags = Vec::new();
         for (index, statement) in statements.iter().enumerate() {
             let kind = &statement.kind;

@@ -124,7 +124,7 @@ pub(super) fn select_into(mut rest: Tokens<'_>) -> Result<Action, SqlError> {
     rest.eat("table");
     let table = name(&mut rest)?;
     let is_temp = is_temp || table.qualifiers.last().is_some_and(|schema| schema == TEMP_SCHEMA);
-    let query = read_all(head.located().chain(rest.located()).collect(), bytes, Parser::parse_query)?;
+    let query = read_all(head.located().chain(rest.located()).collect(), bytes, rest.grammar, Parser::parse_query)?;
     galoo_query::limits::check_syntax(&query)?;
     let contents = Contents::Query { query, names: Vec::new(), has_data: true };
     let on_commit = OnCommit::default();
@@ -176,7 +176,7 @@ fn definition(table: &str, columns: Tokens<'_>) -> Result<Definition, SqlError> 
             } else if item.eat("default null") {
                 item.until(CONSTRAINTS);
             } else if item.eat("default") {
-                rule.default = Some(item.until(CONSTRAINTS).required()?.to_owned());
+                rule.default = Some(item.until(CONSTRAINTS).stored_expr()?);
             } else if !item.eat("null") {
                 end(item)?;
             }
