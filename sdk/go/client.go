@@ -17,17 +17,32 @@
 //
 // # Routing
 //
-// A read, transaction or append of a single player goes first to the leader of the player's shard, if the leader is
-// among the client's addresses.
+// A read or append of a single player goes first to the leader of the player's shard, if the leader is among the
+// client's addresses. A transaction goes to the leader of its first player.
+//
+// # Connections
+//
+// Small reads and writes share one WebSocket per address, the call stream. Other requests use plain HTTP, and so do all
+// requests while there is no stream, for example because a proxy refuses it.
 package galoo
 
 import (
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
 	"strings"
 	"sync/atomic"
 	"time"
+)
+
+const (
+	// The limit of a TCP handshake, and separately of a TLS handshake.
+	connectTimeout = 5 * time.Second
+	// For each address. Further connections are closed when their requests end.
+	idleConnectionsMax = 128
+	// An HTTP connection or a call stream is closed after this time without a request.
+	idleTimeMax = 30 * time.Second
 )
 
 // Client accesses one game. It is safe for concurrent use and pools its connections.
@@ -37,7 +52,8 @@ type Client struct {
 	preferred      atomic.Int64 // The index of the address to use unless a request is routed.
 	router         *router      // Nil with one address.
 	http           *http.Client
-	pools          map[string]*pool // By address. Nil with the caller's own transport.
+	callDialers    map[string]*callDialer // By address. Nil with the caller's own transport.
+	slots          slotPool
 	timeout        time.Duration
 	attemptTimeout time.Duration
 	updateAttempts int
@@ -58,9 +74,10 @@ func WithAttemptTimeout(d time.Duration) Option { return func(c *Client) { c.att
 // WithUpdateAttempts limits how often [Client.Update] reads and decides. The default is 100.
 func WithUpdateAttempts(n int) Option { return func(c *Client) { c.updateAttempts = n } }
 
-// WithTransport replaces the HTTP transport, for example to add tracing. The transport must not retry
-// requests, and receives compressed responses only if it asks for them, as an [http.Transport] does. The default one
-// honours the proxy environment variables, except for loopback addresses.
+// WithTransport replaces the HTTP transport, for example to add tracing. The transport gets every request, so the
+// client opens no call streams, and small calls cost more. It must not retry requests, and receives compressed
+// responses only if it asks for them, as an [http.Transport] does. The default one honours the proxy environment
+// variables, except for loopback addresses.
 func WithTransport(t http.RoundTripper) Option { return func(c *Client) { c.http.Transport = t } }
 
 // Connect returns a client for a game. Each address is a node's base URL, such as "http://127.0.0.1:7480". Connections
@@ -107,13 +124,13 @@ func Connect(addresses []string, game string, options ...Option) (*Client, error
 		if err != nil {
 			return nil, err
 		}
-		c.pools = map[string]*pool{}
+		c.callDialers = map[string]*callDialer{}
 		for _, address := range c.addresses {
-			c.pools[address] = newPool(address, game, config)
+			c.callDialers[address] = &callDialer{client: c, address: address}
 		}
 		c.http.Transport = &http.Transport{
 			Proxy:               http.ProxyFromEnvironment,
-			DialContext:         dialer.DialContext,
+			DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
 			TLSClientConfig:     config,
 			TLSHandshakeTimeout: connectTimeout,
 			MaxIdleConnsPerHost: idleConnectionsMax,
@@ -123,13 +140,14 @@ func Connect(addresses []string, game string, options ...Option) (*Client, error
 	return c, nil
 }
 
-// Close releases the default transport's idle connections. Close buffers, subscriptions and watches first.
+// Close releases the default transport's idle connections, and each call stream once its calls have ended. Later calls
+// use plain HTTP. Close buffers, subscriptions and watches first.
 func (c *Client) Close() {
-	if c.pools != nil {
-		c.http.CloseIdleConnections()
+	for _, dialer := range c.callDialers {
+		dialer.close()
 	}
-	for _, pool := range c.pools {
-		pool.closeIdle(0)
+	if c.callDialers != nil {
+		c.http.CloseIdleConnections()
 	}
 }
 

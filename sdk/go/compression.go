@@ -1,4 +1,4 @@
-// Compression of request bodies. The pool or net/http negotiates and decodes that of responses.
+// Compression of request bodies. net/http negotiates and decodes that of responses.
 
 package galoo
 

@@ -103,8 +103,8 @@ func (c *Client) appendEncoded(
 			Error  wireError
 		}
 	}
-	e := effect{mayWrite: true, key: key, playerID: playerID}
-	err = post(ctx, c, "/events", e, object{"events": events}, func(r *response) error {
+	e := effect{mayWrite: true, key: key, playerID: playerID, isPoint: true}
+	err = post(ctx, c, "/events", e, object{"events": encodedList(events)}, func(r *response) error {
 		if len(r.Results) != len(events) {
 			return malformed(fmt.Errorf("%d results for %d events", len(r.Results), len(events)))
 		}

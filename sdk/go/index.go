@@ -173,7 +173,8 @@ func (x Index) Query(ctx context.Context, query IndexQuery) (IndexPage, error) {
 		Cursor string
 	}
 	var page IndexPage
-	err = post(ctx, x.client, indexesPath+"/"+segment+"/query", effect{}, request, func(r *response) error {
+	e := effect{isPoint: query.Limit <= pointItemsMax}
+	err = post(ctx, x.client, indexesPath+"/"+segment+"/query", e, request, func(r *response) error {
 		var entries []IndexEntry
 		for _, e := range r.Entries {
 			cells, err := decodeCells(e.Cells)

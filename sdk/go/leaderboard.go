@@ -76,7 +76,7 @@ func (l Leaderboard) Top(ctx context.Context, limit int) (Standings, error) {
 
 // Page returns the ranks from offset+1 to offset+limit.
 func (l Leaderboard) Page(ctx context.Context, offset, limit int) (Standings, error) {
-	return l.query(ctx, object{"top": object{"limit": limit, "offset": offset}})
+	return l.query(ctx, limit, object{"top": object{"limit": limit, "offset": offset}})
 }
 
 // PageAfter returns up to limit entries, at most 1,000, after [Standings.Cursor] of the previous page. An empty cursor
@@ -84,17 +84,18 @@ func (l Leaderboard) Page(ctx context.Context, offset, limit int) (Standings, er
 func (l Leaderboard) PageAfter(ctx context.Context, cursor string, limit int) (Standings, error) {
 	page := object{"limit": limit}
 	page.setNonZero("cursor", cursor)
-	return l.query(ctx, object{"page": page})
+	return l.query(ctx, limit, object{"page": page})
 }
 
 // Around returns a player and the neighbouring ranks. There are no entries if the player is unranked.
 func (l Leaderboard) Around(ctx context.Context, playerID string, before, after int) (Standings, error) {
-	return l.query(ctx, object{"around": object{"player_id": playerID, "before": before, "after": after}})
+	around := object{"player_id": playerID, "before": before, "after": after}
+	return l.query(ctx, before+1+after, object{"around": around})
 }
 
 // Among returns the entries of the listed players. Unranked players are omitted.
 func (l Leaderboard) Among(ctx context.Context, playerIDs []string) (Standings, error) {
-	return l.query(ctx, object{"among": playerIDs})
+	return l.query(ctx, len(playerIDs), object{"among": playerIDs})
 }
 
 // Rank returns a player's entry, and whether the player is ranked.
@@ -139,7 +140,8 @@ func (l Leaderboard) addScope(request object) {
 	}
 }
 
-func (l Leaderboard) query(ctx context.Context, request object) (Standings, error) {
+// query sends a request whose response has up to entriesMax entries.
+func (l Leaderboard) query(ctx context.Context, entriesMax int, request object) (Standings, error) {
 	l.addScope(request)
 	// Older servers reject unknown fields, so an option is sent only if it is set.
 	request.setNonZero("max_staleness_ms", l.maxStaleness.Milliseconds())
@@ -164,7 +166,7 @@ func (l Leaderboard) query(ctx context.Context, request object) (Standings, erro
 	}
 	var result Standings
 	path := "/leaderboards/" + url.PathEscape(l.name) + "/query"
-	err := post(ctx, l.client, path, effect{}, request, func(r *response) error {
+	err := post(ctx, l.client, path, effect{isPoint: entriesMax <= pointItemsMax}, request, func(r *response) error {
 		result = Standings{
 			Total: r.Total, PeriodStart: optionalTime(r.StartMS), PeriodEnd: optionalTime(r.EndMS),
 			Cursor: r.Cursor, Finalized: r.Finalized,

@@ -19,7 +19,7 @@ const committed = `{"version":"7","results":[{"values":[1]}]}`
 
 type call struct{ path, key, auth, body string }
 
-// mock is a node that gives its replies in order and repeats the last one.
+// mock is a node that gives its replies in order and repeats the last one. It has no call stream.
 type mock struct {
 	*httptest.Server
 	mu       sync.Mutex
@@ -33,6 +33,10 @@ func serve(t *testing.T, replies ...http.HandlerFunc) *mock {
 		body, _ := io.ReadAll(r.Body)
 		r.Body = io.NopCloser(strings.NewReader(string(body)))
 		path := strings.TrimPrefix(r.RequestURI, "/v1/games/g")
+		if path == callsPath {
+			http.NotFound(w, r)
+			return
+		}
 		m.mu.Lock()
 		reply := replies[min(len(m.calls), len(replies)-1)]
 		m.calls = append(m.calls, call{path, r.Header.Get("Idempotency-Key"), r.Header.Get("Authorization"), string(body)})

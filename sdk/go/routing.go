@@ -1,4 +1,4 @@
-// The choice of an address for the first attempt of a single-player request, without I/O or a clock.
+// The choice of an address for the first attempt of a request that has a player, without I/O or a clock.
 //
 // The router learns from the Galoo-Route header which node is behind each address, and which node leads each token
 // range. Every node serves every request, so a stale entry only costs one hop inside the cluster. The Python and
@@ -134,7 +134,7 @@ func (r *router) choose(playerID string, preferred int64, now time.Time) int64 {
 	return preferred
 }
 
-// record learns from the end of any attempt of a single-player request. hasFailed means a transient failure.
+// record learns from the end of any attempt that has a player. hasFailed means a transient failure.
 func (r *router) record(index int64, header string, now time.Time, hasFailed bool) {
 	parsed, hasRoute := parseRoute(header)
 	r.mu.Lock()

@@ -181,13 +181,27 @@ func TestSinglePlayerRequestsGoToTheLeader(t *testing.T) {
 	equal(t, errors.Join(buffer.Add(ctx, Event{PlayerID: "a"}), buffer.Close(ctx)), nil)
 	equal(t, callCounts(nodes...), []int{1, 1, 5})
 
-	tx := c.Transaction()
-	tx.Player("a")
-	tx.Player("b")
-	must(tx.Commit(ctx))
 	must(c.GetMany(ctx, []string{"a", "b"}))
 	must(c.Append(ctx, []Event{{PlayerID: "a"}, {PlayerID: "b"}}))
-	equal(t, callCounts(nodes...), []int{4, 1, 5})
+	equal(t, callCounts(nodes...), []int{3, 1, 5})
+}
+
+func TestATransactionGoesToTheLeaderOfItsFirstPlayer(t *testing.T) {
+	leading := func(node int) *mock {
+		return serve(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Galoo-Route", header(node, 2, upperTokens))
+			ok(`{"version":"7","results":[{},{}]}`)(w, r)
+		})
+	}
+	nodes := []*mock{leading(1), leading(2)}
+	c := connectAll(nodes...)
+	for _, players := range [][2]string{{"a", "b"}, {"a", "b"}, {"a", "b"}, {"a", "b"}, {"b", "a"}} {
+		tx := c.Transaction()
+		tx.Player(players[0])
+		tx.Player(players[1])
+		must(tx.Commit(ctx))
+	}
+	equal(t, callCounts(nodes...), []int{2, 3})
 }
 
 func TestARejectionIsFinalAndTeachesTheRoute(t *testing.T) {

@@ -92,6 +92,9 @@ func (c *Client) checkEncrypted(u *url.URL) error {
 // tlsConfig returns the configuration of the default transport. Nil selects the system's roots.
 func (s *security) tlsConfig() (*tls.Config, error) {
 	config := s.tls.Clone()
+	if config != nil {
+		config.NextProtos = nil // The transport speaks only HTTP/1.1, even if the caller's configuration offers HTTP/2.
+	}
 	if s.caFile == "" {
 		return config, nil
 	}

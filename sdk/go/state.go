@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -135,14 +136,15 @@ func (c *Client) GetMany(ctx context.Context, playerIDs []string, options ...Rea
 	}
 	type response struct {
 		Players []struct {
-			ID      string   `json:"player_id"`
-			Version *Version `json:"version,string"`
-			Cells   []wireCell
-			Cursor  string
-		}
+			ID      string     `json:"player_id"`
+			Version *Version   `json:"version,string"`
+			Cells   []wireCell `json:"cells"`
+			Cursor  string     `json:"cursor"`
+		} `json:"players"`
 	}
 	players := make([]Player, len(playerIDs))
 	e := effect{playerID: onlyPlayer(playerIDs, func(id string) string { return id })}
+	e.isPoint = len(playerIDs) <= pointItemsMax
 	err := post(ctx, c, readPath, e, request, func(r *response) error {
 		if len(r.Players) != len(players) {
 			return malformed(fmt.Errorf("%d players for %d ids", len(r.Players), len(players)))
@@ -162,14 +164,17 @@ func (c *Client) GetMany(ctx context.Context, playerIDs []string, options ...Rea
 	return players, nil
 }
 
+// wireCell has a tag on every field, because an exact name is matched faster than one in another case.
 type wireCell struct {
-	Family, Qualifier string
-	Value             json.RawMessage
-	Version           Version `json:"version,string"`
-	ExpiresMS         *int64  `json:"expires_ms"`
+	Family    string          `json:"family"`
+	Qualifier string          `json:"qualifier"`
+	Value     json.RawMessage `json:"value"`
+	Version   Version         `json:"version,string"`
+	ExpiresMS *int64          `json:"expires_ms"`
 }
 
 func decodeCells(encoded []wireCell) (cells []Cell, err error) {
+	cells = slices.Grow(cells, len(encoded))
 	for _, cell := range encoded {
 		value, err := decodeValue(cell.Value)
 		if err != nil {

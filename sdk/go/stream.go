@@ -164,10 +164,10 @@ func (s *stream) connect() error {
 	}
 	out := outgoing{method: http.MethodGet, path: s.request.path + "?" + query, isStream: true}
 
-	return s.client.retry(s.ctx, effect{}, func(attemptCtx context.Context, x *exchange) error {
+	return s.client.retry(s.ctx, effect{}, func(x *exchange) error {
 		// The connection outlives the attempt, whose deadline applies only until the position arrives.
 		ctx, cancel := context.WithCancel(s.ctx)
-		defer context.AfterFunc(attemptCtx, cancel)()
+		defer time.AfterFunc(time.Until(x.deadline), cancel).Stop()
 		body, err := s.client.send(ctx, x, out)
 		if err != nil {
 			cancel()

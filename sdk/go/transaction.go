@@ -77,16 +77,25 @@ func (tx *Tx) Commit(ctx context.Context, options ...WriteOption) (Committed, er
 	if tx.err != nil {
 		return result, tx.err
 	}
-	key, err := writeKey(options)
-	if err != nil {
+	e := effect{mayWrite: true, isPoint: true}
+	if len(tx.writes) > 0 {
+		e.playerID = tx.writes[0].playerID
+	}
+	var err error
+	if slots := &tx.client.slots; len(options) == 0 && slots.isEnabled.Load() {
+		e.slot = slots.acquire()
+		defer slots.release(e.slot)
+		e.key = e.slot.nextKey()
+	} else if e.key, err = writeKey(options); err != nil {
 		return result, err
 	}
+
 	writes := make([]object, len(tx.writes))
 	for i, w := range tx.writes {
 		writes[i] = object{"player_id": w.playerID}
 		writes[i].setNonZero("preconditions", w.preconditions)
 		writes[i].setNonZero("mutations", w.mutations)
-		writes[i].setNonZero("events", w.events)
+		writes[i].setNonZero("events", encodedList(w.events))
 	}
 	request := object{"writes": writes}
 	request.setNonZero("source", tx.source)
@@ -94,11 +103,12 @@ func (tx *Tx) Commit(ctx context.Context, options ...WriteOption) (Committed, er
 	request.setNonZero("sources", tx.sources)
 	request.setNonZero("sinks", tx.sinks)
 	type response struct {
-		Version   Version `json:"version,string"`
-		Results   []struct{ Values []wireValue }
-		Duplicate bool
+		Version Version `json:"version,string"`
+		Results []struct {
+			Values []wireValue `json:"values"`
+		} `json:"results"`
+		Duplicate bool `json:"duplicate"`
 	}
-	e := effect{mayWrite: true, key: key, playerID: onlyPlayer(tx.writes, func(w *Write) string { return w.playerID })}
 	err = post(ctx, tx.client, transactionsPath, e, request, func(r *response) error {
 		if len(r.Results) != len(writes) {
 			return malformed(fmt.Errorf("%d results for %d writes", len(r.Results), len(writes)))

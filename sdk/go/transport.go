@@ -1,4 +1,5 @@
-// HTTP requests with failover and retries. Every attempt of a request sends the same body and idempotency key.
+// Requests with failover and retries, over a call stream or plain HTTP. Every attempt of a request sends the same body
+// and idempotency key.
 
 package galoo
 
@@ -6,15 +7,15 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	crand "crypto/rand"
-	"encoding/hex"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"strconv"
 	"time"
@@ -24,37 +25,21 @@ const (
 	requestBytesMax  = 8 << 20
 	responseBytesMax = 256 << 20
 	errorBytesMax    = 8 << 20 // A rejection can contain a whole cell.
-	keyBytesMax      = 128
+	// A request for more players or entries than this is not a point call.
+	pointItemsMax = 100
 )
 
-// WriteOption configures a write.
-type WriteOption func(key *string)
-
-// Key sets the idempotency key of a write: 1 to 128 visible ASCII characters. Repeating the write with the same key
-// returns the first result, even from another process. The default is a random key.
-func Key(key string) WriteOption { return func(k *string) { *k = key } }
-
-func writeKey(options []WriteOption) (string, error) {
-	var random [16]byte
-	if _, err := crand.Read(random[:]); err != nil {
-		return "", fmt.Errorf("galoo: generating an idempotency key: %w", err)
-	}
-	key := hex.EncodeToString(random[:])
-	for _, option := range options {
-		option(&key)
-	}
-	if key == "" || len(key) > keyBytesMax || !visibleASCII(key) {
-		return "", invalid("an idempotency key must be 1 to %d visible ASCII characters", keyBytesMax)
-	}
-	return key, nil
-}
+// responseOptions are those of [json.Unmarshal], without its separate pass to validate the input.
+var responseOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), json.ReportErrorsWithLegacySemantics(false))
 
 // effect describes what a request may change, which decides its route and its retries. The zero value is a read.
 type effect struct {
 	mayWrite     bool
 	isIdempotent bool   // The write is safe to repeat without a key.
 	key          string // Any other write without a key is not sent again once it may have been applied.
-	playerID     string // The player of a request that names exactly one. Such a request must be safe to repeat.
+	slot         *slot  // The slot of a numbered key, or nil.
+	playerID     string // The player whose leader gets the request. Such a request must be safe to repeat.
+	isPoint      bool   // The request is safe to repeat and its response is normally small, so it may use a call stream.
 	finalCode    Code   // An error with this code is the write's result, even after an ambiguous attempt.
 	// If not 0, this replaces both of the client's timeouts, because an interrupted attempt makes no progress.
 	timeout time.Duration
@@ -69,12 +54,17 @@ type outgoing struct {
 	body              []byte
 	isCompressed      bool
 	isStream          bool
+	fitsCallStream    bool
 }
 
 // exchange is one attempt on one address.
 type exchange struct {
-	address string
-	route   string // The Galoo-Route header of the response, which send stores.
+	address             string
+	startedAt, deadline time.Time
+	route               string // The Galoo-Route header of the response.
+	// A call stream left this or an earlier attempt unanswered. The request may have been applied, and its further
+	// attempts use plain HTTP.
+	isLostOnStream bool
 }
 
 // pathSegment escapes a name or a player id. It refuses those that a proxy would remove from a path.
@@ -96,7 +86,7 @@ func roundTrip[R any](
 ) error {
 	out := outgoing{method: method, path: path, key: e.key}
 	if request != nil {
-		body, err := encodeJSON(request)
+		body, err := encodeRequest(request)
 		if err != nil {
 			return err
 		}
@@ -107,21 +97,15 @@ func roundTrip[R any](
 		}
 		out.body, out.isCompressed = compress(body)
 	}
-	return c.retry(ctx, e, func(ctx context.Context, x *exchange) error {
-		stream, err := c.send(ctx, x, out)
+	// A line break would add a header to a call, so an unusual path is left to the checks of net/http.
+	out.fitsCallStream = e.isPoint && !out.isCompressed && len(out.body) <= callBodyBytesMax && visibleASCII(path)
+	return c.retry(ctx, e, func(x *exchange) error {
+		data, err := c.fetch(ctx, x, out)
 		if err != nil {
 			return err
 		}
-		defer stream.Close()
-		data, err := io.ReadAll(io.LimitReader(stream, responseBytesMax+1))
-		if err != nil {
-			return networkError(err)
-		}
-		if len(data) > responseBytesMax {
-			return malformed(fmt.Errorf("more than %d bytes", responseBytesMax))
-		}
 		var response R
-		if err := json.Unmarshal(data, &response); err != nil {
+		if err := jsonv2.Unmarshal(data, &response, responseOptions); err != nil {
 			failure := malformed(err)
 			failure.Retryable = true // A body that ends with its connection can be truncated without a read error.
 			return failure
@@ -130,20 +114,69 @@ func roundTrip[R any](
 	})
 }
 
-// retry runs attempts on successive addresses until one has a final result or the deadline passes. A single-player
-// request may first make one routed attempt on another address than the preferred one.
-func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Context, *exchange) error) error {
+// fetch makes one attempt, and returns the body of a successful response.
+func (c *Client) fetch(ctx context.Context, x *exchange, out outgoing) ([]byte, error) {
+	if stream := c.callStreamFor(ctx, x, out); stream != nil {
+		r, isWritten, err := stream.call(ctx, x, out, c.appendCallHeaders(make([]headerField, 0, 3), out))
+		if err == nil {
+			x.route = r.route
+			if r.status != http.StatusOK {
+				return nil, statusError(r.status, r.retryAfter, r.body)
+			}
+			return r.body, nil
+		}
+		x.isLostOnStream = isWritten
+		if err != errNotSent && !errors.Is(err, errStreamBroken) {
+			message := "no reply from " + x.address + ": " + err.Error()
+			return nil, &Error{Code: CodeUnavailable, Message: message, Retryable: true, cause: err, ambiguous: isWritten}
+		}
+		// A healthy node also closes streams, for example idle ones. So plain HTTP follows at once, and only its
+		// failure causes a backoff and a failover.
+	}
+
+	ctx, cancel := context.WithDeadline(ctx, x.deadline)
+	defer cancel()
+	body, err := c.send(ctx, x, out)
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+	data, err := io.ReadAll(io.LimitReader(body, responseBytesMax+1))
+	if err != nil {
+		return nil, networkError(err)
+	}
+	if len(data) > responseBytesMax {
+		return nil, malformed(fmt.Errorf("more than %d bytes", responseBytesMax))
+	}
+	return data, nil
+}
+
+// callStreamFor returns nil if the attempt must use plain HTTP.
+func (c *Client) callStreamFor(ctx context.Context, x *exchange, out outgoing) *callStream {
+	dialer := c.callDialers[x.address]
+	if dialer == nil || !out.fitsCallStream || x.isLostOnStream || httptrace.ContextClientTrace(ctx) != nil {
+		return nil
+	}
+	return dialer.stream()
+}
+
+// retry runs attempts on successive addresses until one has a final result or the deadline passes. A request with a
+// player may first make one routed attempt on another address than the preferred one.
+//
+// Each attempt must end at its exchange's deadline. It gets no context for that, which a call stream would not need.
+func (c *Client) retry(ctx context.Context, e effect, attempt func(*exchange) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(e.timeout, c.timeout))
-	defer cancel()
+	now := time.Now()
+	deadline := now.Add(cmp.Or(e.timeout, c.timeout))
+	var x exchange
 	ambiguous, onlyTLSFailed := false, true
 	hasRouting := c.router != nil && e.playerID != ""
 	preferred := c.preferred.Load()
 	node := preferred
 	if hasRouting {
-		node = c.router.choose(e.playerID, preferred, time.Now())
+		node = c.router.choose(e.playerID, preferred, now)
 	}
 	isRouted := node != preferred
 	failures := 0 // Excludes a routed attempt.
@@ -151,25 +184,34 @@ func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Conte
 		timeout := cmp.Or(e.timeout, c.attemptTimeout)
 		if isRouted {
 			// An address that hangs must leave time for the preferred one.
-			deadline, _ := ctx.Deadline()
-			timeout = min(timeout, time.Until(deadline)/2, routedAttemptMax)
+			remaining := deadline.Sub(now)
+			if callerDeadline, ok := ctx.Deadline(); ok {
+				remaining = min(remaining, callerDeadline.Sub(now))
+			}
+			timeout = min(timeout, remaining/2, routedAttemptMax)
 		}
-		attemptCtx, cancelAttempt := context.WithTimeout(ctx, timeout)
-		x := exchange{address: c.addresses[node]}
-		err := attempt(attemptCtx, &x)
-		cancelAttempt()
+		x = exchange{
+			address: c.addresses[node], startedAt: now, deadline: earlier(now.Add(timeout), deadline),
+			isLostOnStream: x.isLostOnStream,
+		}
+		err := attempt(&x)
 		failure, ok := err.(*Error)
 		if hasRouting {
 			hasFailed := ok && failure.Retryable && ctx.Err() != context.Canceled
 			c.router.record(node, x.route, time.Now(), hasFailed)
 		}
 
+		ambiguous = ambiguous || x.isLostOnStream || (ok && failure.ambiguous)
+		if ambiguous && e.slot != nil {
+			// Even if a later attempt succeeds, this one may reach the shard after the slot's next write.
+			e.slot.isRetired = true
+		}
+
 		// A rejection or a key conflict is the key's stored result, so it also decides the earlier attempts.
 		if !ok || failure.Code == cmp.Or(e.finalCode, CodeKeyConflict) {
 			return err
 		}
-		ambiguous = ambiguous || failure.ambiguous
-		onlyTLSFailed = onlyTLSFailed && tlsHint(failure) != ""
+		onlyTLSFailed = onlyTLSFailed && !ambiguous && tlsHint(failure) != ""
 		if onlyTLSFailed && failures+1 == len(c.addresses) {
 			return failure
 		}
@@ -185,11 +227,13 @@ func (c *Client) retry(ctx context.Context, e effect, attempt func(context.Conte
 				delay += backoff(failures, 20*time.Millisecond, time.Second)
 				failures++
 			}
-			if sleep(ctx, delay) {
+			ended := sleepBefore(ctx, delay, deadline)
+			if ended == nil {
+				now = time.Now()
 				continue
 			}
-			failure.cause = errors.Join(ctx.Err(), failure.cause)
-			failure.Message = fmt.Sprintf("%s (%v after attempt %d)", failure.Message, ctx.Err(), attempts)
+			failure.cause = errors.Join(ended, failure.cause)
+			failure.Message = fmt.Sprintf("%s (%v after attempt %d)", failure.Message, ended, attempts)
 		}
 		if ambiguous && e.mayWrite {
 			return &OutcomeUnknownError{Key: e.key, Cause: failure}
@@ -208,7 +252,7 @@ func (c *Client) failOver(failed int64) int64 {
 // headerField is a header of a request. Its value is printable ASCII.
 type headerField struct{ name, value string }
 
-// appendHeaders appends the fields that describe a request.
+// appendHeaders appends the fields of a plain HTTP request.
 func (c *Client) appendHeaders(headers []headerField, out outgoing) []headerField {
 	if out.body != nil {
 		headers = append(headers, headerField{"Content-Type", "application/json"})
@@ -221,17 +265,22 @@ func (c *Client) appendHeaders(headers []headerField, out outgoing) []headerFiel
 		// Without this header, net/http accepts and decodes gzip. A proxy that compresses a stream would buffer it.
 		headers = append(headers, headerField{"Accept-Encoding", "identity"})
 	}
+	return c.appendCallHeaders(headers, out)
+}
+
+// appendCallHeaders appends the fields that a call stream also carries, with its lowercase names.
+func (c *Client) appendCallHeaders(headers []headerField, out outgoing) []headerField {
 	if out.path == readPath || out.path == transactionsPath {
 		// The client derives both parts from other data. An older server ignores the header and sends them.
-		headers = append(headers, headerField{"Galoo-Omit", "state, put-values"})
+		headers = append(headers, headerField{"galoo-omit", "state, put-values"})
 	}
 	if out.key != "" {
-		headers = append(headers, headerField{"Idempotency-Key", out.key})
+		headers = append(headers, headerField{"idempotency-key", out.key})
 	}
 	if out.path == sqlPath && c.sqlAuth != nil {
-		headers = append(headers, headerField{"Authorization", c.sqlAuth()})
+		headers = append(headers, headerField{"authorization", c.sqlAuth()})
 	} else if c.auth != nil {
-		headers = append(headers, headerField{"Authorization", c.auth()})
+		headers = append(headers, headerField{"authorization", c.auth()})
 	}
 	return headers
 }
@@ -253,20 +302,14 @@ func newRequest(ctx context.Context, base string, out outgoing, headers []header
 
 func gameURL(address, game string) string { return address + "/v1/games/" + url.PathEscape(game) }
 
-// send makes one request, and returns the body of a successful response.
+// send makes one plain HTTP request, and returns the body of a successful response.
 func (c *Client) send(ctx context.Context, x *exchange, out outgoing) (io.ReadCloser, error) {
 	headers := c.appendHeaders(make([]headerField, 0, 6), out)
-	var response *http.Response
-	var err error
-	if pool := c.pools[x.address]; pool != nil && pool.accepts(ctx, out) {
-		response, err = pool.send(ctx, out, headers)
-	} else {
-		var request *http.Request
-		if request, err = newRequest(ctx, gameURL(x.address, c.game), out, headers); err != nil {
-			return nil, invalid("%v", err)
-		}
-		response, err = c.http.Do(request)
+	request, err := newRequest(ctx, gameURL(x.address, c.game), out, headers)
+	if err != nil {
+		return nil, invalid("%v", err)
 	}
+	response, err := c.http.Do(request)
 	if err != nil {
 		return nil, networkError(err)
 	}
@@ -275,7 +318,11 @@ func (c *Client) send(ctx context.Context, x *exchange, out outgoing) (io.ReadCl
 		return response.Body, nil
 	}
 	defer response.Body.Close()
-	return nil, responseError(response)
+	data, err := io.ReadAll(io.LimitReader(response.Body, errorBytesMax))
+	if err != nil {
+		return nil, networkError(err)
+	}
+	return nil, statusError(response.StatusCode, response.Header.Get("Retry-After"), data)
 }
 
 func networkError(err error) *Error {
@@ -287,12 +334,8 @@ func networkError(err error) *Error {
 	return &Error{Code: CodeUnavailable, Message: err.Error(), Retryable: true, cause: err, ambiguous: !unsent}
 }
 
-func responseError(response *http.Response) error {
-	status := response.StatusCode
-	data, err := io.ReadAll(io.LimitReader(response.Body, errorBytesMax))
-	if err != nil {
-		return networkError(err)
-	}
+// statusError converts a response whose status is not 200.
+func statusError(status int, retryAfter string, data []byte) error {
 	var body struct{ Error wireError }
 	var failure *Error
 	switch {
@@ -315,7 +358,7 @@ func responseError(response *http.Response) error {
 		// Reads and writes with a key are safe to repeat, and retry stops the others.
 		failure.Retryable = failure.Retryable || failure.Code == CodeOutcomeUnknown
 	}
-	seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16)
+	seconds, err := strconv.ParseUint(retryAfter, 10, 16)
 	if err == nil && failure.RetryAfter == 0 {
 		failure.RetryAfter = time.Duration(seconds) * time.Second
 	}
@@ -325,6 +368,14 @@ func responseError(response *http.Response) error {
 // backoff returns a random delay below a bound that doubles with each failure.
 func backoff(failures int, first, limit time.Duration) time.Duration {
 	return rand.N(min(first<<min(failures, 16), limit))
+}
+
+// sleepBefore returns the context's error if the context ends or the deadline passes before the end of the delay.
+func sleepBefore(ctx context.Context, delay time.Duration, deadline time.Time) error {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	sleep(ctx, delay)
+	return ctx.Err()
 }
 
 // sleep reports whether the delay passed before the context ended.

@@ -33,7 +33,10 @@ type object map[string]any
 // encodedValue is the result of encodeValue. Unlike a caller's json.RawMessage, it needs no validation.
 type encodedValue json.RawMessage
 
-var stringType, encodedValueType = reflect.TypeFor[string](), reflect.TypeFor[encodedValue]()
+// encodedList is a JSON array of values that this package has encoded, and that need no validation either.
+type encodedList []json.RawMessage
+
+var stringType = reflect.TypeFor[string]()
 
 // setNonZero sets a field unless the value is the zero value of its type.
 func (o object) setNonZero(name string, value any) {
@@ -67,6 +70,10 @@ func optionalTime(ms *int64) time.Time {
 
 // encodeValue encodes a cell value or a SQL parameter, with a wrapper if plain JSON cannot express its type.
 func encodeValue(value any) (json.RawMessage, error) {
+	switch value.(type) {
+	case string, int64, int, bool:
+		return appendAny(nil, value, 0)
+	}
 	v := reflect.ValueOf(value)
 	for i := 0; i < depthMax && (v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface); i++ {
 		if v.IsNil() || (v.Kind() == reflect.Pointer && v.Elem().Kind() == reflect.Struct) {
@@ -101,22 +108,91 @@ func encodeValue(value any) (json.RawMessage, error) {
 
 // encodeJSON encodes plain JSON, which has neither bytes nor non-finite floats.
 func encodeJSON(value any) (json.RawMessage, error) {
-	return appendJSON(nil, reflect.ValueOf(value), 0)
+	return appendAny(nil, value, 0)
+}
+
+// encodeRequest is like encodeJSON, but starts with room for a typical request.
+func encodeRequest(request object) ([]byte, error) {
+	return appendObject(make([]byte, 0, 256), request, 0)
+}
+
+// appendAny encodes the types that make up requests without reflection, which allocates for every member of a map.
+func appendAny(out []byte, value any, depth int) ([]byte, error) {
+	if depth > depthMax {
+		return nil, tooDeep()
+	}
+	switch v := value.(type) {
+	case string:
+		return appendString(out, v)
+	case int64:
+		return strconv.AppendInt(out, v, 10), nil
+	case int:
+		return strconv.AppendInt(out, int64(v), 10), nil
+	case bool:
+		return strconv.AppendBool(out, v), nil
+	case encodedValue:
+		return append(out, v...), nil
+	case object:
+		return appendObject(out, v, depth)
+	case map[string]any:
+		return appendObject(out, v, depth)
+	case []object:
+		return appendList(out, v, func(out []byte, o object) ([]byte, error) { return appendObject(out, o, depth+1) })
+	case []string:
+		return appendList(out, v, appendString)
+	case encodedList:
+		return appendList(out, v, func(out []byte, e json.RawMessage) ([]byte, error) { return append(out, e...), nil })
+	}
+	return appendJSON(out, reflect.ValueOf(value), depth)
+}
+
+func appendObject(out []byte, o object, depth int) (_ []byte, err error) {
+	names := make([]string, 0, 8)
+	for name := range o {
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	out = append(out, '{')
+	for i, name := range names {
+		if i > 0 {
+			out = append(out, ',')
+		}
+		if out, err = appendString(out, name); err != nil {
+			return nil, err
+		}
+		if out, err = appendAny(append(out, ':'), o[name], depth+1); err != nil {
+			return nil, err
+		}
+	}
+	return append(out, '}'), nil
+}
+
+func appendList[T any](out []byte, list []T, appendElement func([]byte, T) ([]byte, error)) (_ []byte, err error) {
+	out = append(out, '[')
+	for i, element := range list {
+		if i > 0 {
+			out = append(out, ',')
+		}
+		if out, err = appendElement(out, element); err != nil {
+			return nil, err
+		}
+	}
+	return append(out, ']'), nil
 }
 
 func appendJSON(out []byte, v reflect.Value, depth int) ([]byte, error) {
 	var err error
 	switch kind := v.Kind(); {
 	case depth > depthMax:
-		return nil, invalid("the value is cyclic or nested too deeply")
+		return nil, tooDeep()
 	case !v.IsValid(), (kind == reflect.Pointer || kind == reflect.Interface) && v.IsNil():
 		return append(out, "null"...), nil
 	case v.Type() == stringType:
 		return appendString(out, v.String())
-	case v.Type() == encodedValueType:
-		return append(out, v.Bytes()...), nil
+	case kind == reflect.Interface:
+		return appendAny(out, v.Interface(), depth+1)
 	case marshalsItself(v):
-	case kind == reflect.Pointer, kind == reflect.Interface:
+	case kind == reflect.Pointer:
 		return appendJSON(out, v.Elem(), depth+1)
 	case kind == reflect.String && !utf8.ValidString(v.String()):
 		return nil, invalidUTF8()
@@ -190,6 +266,8 @@ func appendString(out []byte, s string) ([]byte, error) {
 	return append(append(out, s[copied:]...), '"'), nil
 }
 
+func tooDeep() error { return invalid("the value is cyclic or nested too deeply") }
+
 func invalidUTF8() error { return invalid("a string is not valid UTF-8; store binary data as []byte") }
 
 func isBytes(v reflect.Value) bool {
@@ -206,8 +284,14 @@ func marshalsItself(v reflect.Value) bool {
 
 // wrapper returns the name and content of a $bytes, $float or $json wrapper, or "" for other JSON.
 func wrapper(data json.RawMessage) (string, json.RawMessage) {
+	// Most objects need no parsing, because their first name starts with neither a dollar sign nor an escape.
+	members, isObject := bytes.CutPrefix(data, []byte("{"))
+	members = bytes.TrimSpace(members)
+	if !isObject || len(members) < 2 || (members[1] != '$' && members[1] != '\\') {
+		return "", nil
+	}
 	var fields map[string]json.RawMessage
-	if !bytes.HasPrefix(data, []byte("{")) || json.Unmarshal(data, &fields) != nil || len(fields) != 1 {
+	if json.Unmarshal(data, &fields) != nil || len(fields) != 1 {
 		return "", nil
 	}
 	name := slices.Collect(maps.Keys(fields))[0]
@@ -243,6 +327,12 @@ func decodeJSON(data json.RawMessage) (any, error) {
 	}
 	if len(data) > 0 && (data[0] == '-' || '0' <= data[0] && data[0] <= '9') {
 		return convertNumbers(json.Number(data)), nil
+	}
+	switch string(data) {
+	case "null":
+		return nil, nil
+	case "true", "false":
+		return data[0] == 't', nil
 	}
 
 	decoder := json.NewDecoder(bytes.NewReader(data))
