@@ -115,7 +115,8 @@ func (m *streamMock) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		for len(message) > 0 {
 			headEnd := 10 + int(binary.BigEndian.Uint16(message[4:]))
 			end := headEnd + int(binary.BigEndian.Uint32(message[6:]))
-			call := streamCall{conn, binary.BigEndian.Uint32(message), string(message[10:headEnd]), string(message[headEnd:end])}
+			id := binary.BigEndian.Uint32(message)
+			call := streamCall{conn, id, string(message[10:headEnd]), string(message[headEnd:end])}
 			message = message[end:]
 			m.mu.Lock()
 			m.calls = append(m.calls, call)

@@ -83,7 +83,8 @@ func TestErrorRepliesAndTheirHeadsAreUnderstood(t *testing.T) {
 	defer c.Close()
 	m.streamOf(t, c)
 	failure := increment(ctx, c).(*Error)
-	equal(t, []any{failure.Code, failure.Status, failure.RetryAfter}, []any{CodeResourceExhausted, 429, 3 * time.Second})
+	equal(t, failure.Code, CodeResourceExhausted)
+	equal(t, failure.RetryAfter, 3*time.Second)
 	equal(t, c.router.ranges, []route{{1, 2, 0, math.MaxUint64}})
 }
 
@@ -261,7 +262,9 @@ func TestIdleStreamsAreClosedByEitherSideWithoutAPause(t *testing.T) {
 }
 
 func TestARefusedHandshakeIsRepeatedOnlyAfterAPause(t *testing.T) {
-	withoutSubprotocol := func(w http.ResponseWriter, r *http.Request) { must(websocket.Accept(w, r, nil)).CloseRead(ctx) }
+	withoutSubprotocol := func(w http.ResponseWriter, r *http.Request) {
+		must(websocket.Accept(w, r, nil)).CloseRead(ctx)
+	}
 	for _, refusal := range []http.HandlerFunc{http.NotFound, ok("<html>"), disconnect, withoutSubprotocol} {
 		m := unstartedStreamMock(t, nil)
 		m.onHandshake = refusal

@@ -39,7 +39,7 @@ type effect struct {
 	key          string // Any other write without a key is not sent again once it may have been applied.
 	slot         *slot  // The slot of a numbered key, or nil.
 	playerID     string // The player whose leader gets the request. Such a request must be safe to repeat.
-	isPoint      bool   // The request is safe to repeat and its response is normally small, so it may use a call stream.
+	isPoint      bool   // The request may use a call stream: it is safe to repeat, and its response is small.
 	finalCode    Code   // An error with this code is the write's result, even after an ambiguous attempt.
 	// If not 0, this replaces both of the client's timeouts, because an interrupted attempt makes no progress.
 	timeout time.Duration
@@ -128,7 +128,9 @@ func (c *Client) fetch(ctx context.Context, x *exchange, out outgoing) ([]byte, 
 		x.isLostOnStream = isWritten
 		if err != errNotSent && !errors.Is(err, errStreamBroken) {
 			message := "no reply from " + x.address + ": " + err.Error()
-			return nil, &Error{Code: CodeUnavailable, Message: message, Retryable: true, cause: err, ambiguous: isWritten}
+			return nil, &Error{
+				Code: CodeUnavailable, Message: message, Retryable: true, cause: err, ambiguous: isWritten,
+			}
 		}
 		// A healthy node also closes streams, for example idle ones. So plain HTTP follows at once, and only its
 		// failure causes a backoff and a failover.
