@@ -1,4 +1,4 @@
-/** Compression of request bodies. Responses are decompressed by `fetch` or in pool.ts. */
+/** Compression of request bodies. `fetch` decompresses responses. */
 /** Returns the bytes of a body if it is large enough to compress. */
 export declare function compressible(body: string | undefined): Uint8Array<ArrayBuffer> | undefined;
 /** Returns the gzip form of a body, or undefined if that is not smaller or the runtime cannot compress. */

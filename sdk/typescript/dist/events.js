@@ -32,7 +32,8 @@ export function decodeEvent(wire) {
 }
 /** Returns the request that appends a batch. `playerIds` are the players of its events. */
 export function batchRequest(events, playerIds, key) {
-    return { path: "events", body: stringifyJson({ events }), write: { key }, playerId: onlyPlayer(playerIds) };
+    const body = stringifyJson({ events });
+    return { path: "events", body, write: { key }, playerId: onlyPlayer(playerIds), isPoint: true };
 }
 /** Sends a batch of `count` events until each has a final result or the request fails. Does not throw. */
 export async function deliver(transport, request, count, options) {

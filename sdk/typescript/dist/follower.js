@@ -113,7 +113,7 @@ export class Follower {
         const { path, filters, from, events } = this.#feed;
         const query = (this.#cursor ? filters : [`from=${from}`, ...filters]).join("&");
         const headers = { Accept: "text/event-stream", ...(this.#cursor ? { "Last-Event-ID": this.#cursor } : {}) };
-        const request = { path: query ? `${path}?${query}` : path, headers, isStream: true };
+        const request = { path: query ? `${path}?${query}` : path, headers };
         this.#stream = await this.#transport.send(request, { ...this.#options, signal }, async (response, connection) => {
             const messages = readMessages(response, connection, this.#idleTimeoutMs);
             const { done, value: first } = await messages.next();

@@ -1,10 +1,4 @@
-/**
- * One HTTP request, sent through `fetch` or through the SDK's own pool.
- *
- * The `fetch` of Node.js costs many times the CPU of a socket. The pool replaces it only while the program has left it
- * as Node.js provides it, so that proxies, mocks and tracers see every request. This module imports nothing from
- * Node.js, so browsers can load it.
- */
+/** One HTTP request, sent through `fetch`. A call stream has the same `Connection` and `HttpResponse`. */
 import type { Fetch } from "./security.js";
 /** A request to one address. */
 export interface HttpRequest {
@@ -22,12 +16,16 @@ export interface HttpResponse extends Pick<Response, "ok" | "status" | "text">, 
 }
 /** A request in flight. */
 export interface Connection {
-    /** Rejects like `fetch`: a network failure is a `TypeError` whose `cause` has the error code. */
+    /** Rejects with `NotSent`, or like `fetch`: a network failure is a `TypeError` whose `cause` has the error code. */
     readonly response: Promise<HttpResponse>;
-    /** Ends the request and closes its socket, unless the response is complete. */
-    abort(): void;
+    /** Ends the request, unless the response is complete. */
+    abort(hasTimedOut?: boolean): void;
 }
-/** Starts a request. A stream always goes through `fetch`. */
-export declare function start(fetch: Fetch, request: HttpRequest, isStream: boolean): Connection;
+/** The failure of a request that has not left the process. */
+export declare class NotSent extends Error {
+    constructor(cause: Error);
+}
+/** Starts a request. */
+export declare function start(fetch: Fetch, request: HttpRequest): Connection;
 /** Sends a request through `fetch`, without cookies and without following redirects. */
 export declare function fetchWith(fetch: Fetch, request: HttpRequest, init: RequestInit): Promise<Response>;

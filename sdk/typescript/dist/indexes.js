@@ -53,7 +53,7 @@ export class Index {
             families,
             max_staleness_ms: options.maxStalenessMs,
         });
-        const request = { path: this.#path, body };
+        const request = { path: this.#path, body, isPoint: true };
         return this.#transport.json(request, options, (wire) => ({
             entries: wire.entries.map((entry) => new IndexEntry(entry)),
             cursor: wire.cursor ?? undefined,

@@ -4,11 +4,12 @@ import { Agent, request } from "node:https";
 import { pipeline } from "node:stream";
 import { createSecureContext } from "node:tls";
 import { createGunzip } from "node:zlib";
+import { secureContexts } from "./calls/bypass.js";
 import { invalid } from "./errors.js";
-import { tlsPools } from "./http.js";
 import { checkFields } from "./options.js";
-import { IDLE_MS_MAX, Pool } from "./pool.js";
 import { ROUTE_HEADER } from "./routing.js";
+/** An idle connection is closed after this time, as in the global `fetch`. */
+const IDLE_MS_MAX = 4_000;
 /** The response headers that the SDK reads. */
 const RESPONSE_HEADERS = ["retry-after", ROUTE_HEADER.toLowerCase()];
 /**
@@ -44,7 +45,7 @@ export function tlsFetch(options) {
         const passedOn = RESPONSE_HEADERS.map((name) => [name, String(received[name] ?? "")]);
         return new Response(streamOf(decompressed(response)), { status, headers: passedOn });
     };
-    tlsPools.set(fetch, new Pool(secureContext));
+    secureContexts.set(fetch, secureContext);
     return fetch;
 }
 function decompressed(response) {

@@ -6,6 +6,8 @@ import { onlyPlayer } from "./routing.js";
 import { decodeValue } from "./values.js";
 /** Declines the parts of a response that the SDK derives from other data. An older server ignores it and sends them. */
 export const OMIT_COPIES = { "Galoo-Omit": "state, put-values" };
+/** The response to a larger read would delay the other replies of a call stream. */
+const POINT_READ_PLAYERS_MAX = 100;
 /** The fields of a {@link CellSelection}. */
 export const SELECTION = ["family", "qualifier", "prefix", "fromQualifier", "toQualifier", "limit", "reverse"];
 /** Converts a cell from the wire. */
@@ -96,7 +98,8 @@ export async function read(transport, playerIds, options) {
         versions: options.versions,
         with_row_version: unlessFalse(options.withRowVersion),
     });
-    const request = { path: "read", body, headers: OMIT_COPIES, playerId: onlyPlayer(playerIds) };
+    const isPoint = count <= POINT_READ_PLAYERS_MAX;
+    const request = { path: "read", body, headers: OMIT_COPIES, playerId: onlyPlayer(playerIds), isPoint };
     return transport.json(request, options, ({ players }) => {
         if (players.length !== count)
             throw new TypeError(`${players.length} players for ${count} ids`);

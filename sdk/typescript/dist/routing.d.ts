@@ -1,5 +1,5 @@
 /**
- * Chooses the address for the first attempt of a single-player request, without I/O or a clock.
+ * Chooses the address for the first attempt of a request with a player, without I/O or a clock.
  *
  * The router learns from the `Galoo-Route` header which node is behind each address, and which node leads each token
  * range. Every node serves every request, so a stale entry only costs one hop inside the cluster. The Python and Go
@@ -27,7 +27,7 @@ export declare class Router {
     constructor(addressCount: number);
     /** Returns the address to try before the preferred one, if any. The caller must `record` that attempt. */
     choose(playerId: string, preferred: number, nowMs: number): number | undefined;
-    /** Learns from the end of any attempt of a single-player request. `hasFailed` means a transient failure. */
+    /** Learns from the end of any attempt of a request with a player. `hasFailed` means a transient failure. */
     record(index: number, header: string, nowMs: number, hasFailed: boolean): void;
 }
 export {};

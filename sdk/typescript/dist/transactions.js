@@ -3,8 +3,6 @@ import { encodeEvent } from "./events.js";
 import { Encoded, stringifyJson } from "./json.js";
 import { checkFields, checkList, checkOptions, unlessFalse } from "./options.js";
 import { OMIT_COPIES } from "./players.js";
-import { randomKey } from "./retry.js";
-import { onlyPlayer } from "./routing.js";
 import { decodeValue, encodeValue } from "./values.js";
 const CELL_OPTIONS = ["ttlMs", "expiresAtMs", "keepExpiry"];
 /** The fields of {@link Exemptions}. */
@@ -152,9 +150,10 @@ export async function commit(transport, writes, options) {
     checkOptions(options, "key", ...EXEMPTIONS);
     const sent = writes.map((write) => ({ ...write, puts: undefined }));
     const body = stringifyJson({ writes: sent, ...encodeExemptions(options) });
-    const playerId = onlyPlayer(writes.map((write) => write.player_id));
-    const key = options.key ?? randomKey();
-    const request = { path: "transactions", body, headers: OMIT_COPIES, write: { key }, playerId };
+    const playerId = writes[0]?.player_id;
+    // eslint-disable-next-line @typescript-eslint/no-unnecessary-condition -- Plain JavaScript may pass null for no key.
+    const write = { key: options.key ?? undefined, needsKey: true };
+    const request = { path: "transactions", body, headers: OMIT_COPIES, write, playerId, isPoint: true };
     // Parsing the sent text gives a put's result the same form as the server's copy, and shares nothing with the caller.
     const decodeResult = (wire, put) => decodeValue(wire === null && put ? transport.parse(put.text) : wire);
     return transport.json(request, options, ({ version, results, duplicate }) => ({

@@ -7,7 +7,7 @@
 import { GalooError } from "./errors.js";
 import { type Connection, type HttpResponse } from "./http.js";
 import { type JsonValue, type ParseOptions } from "./json.js";
-import { type SecurityOptions } from "./security.js";
+import { type Fetch, type SecurityOptions } from "./security.js";
 /** Time limits, for a client or for one call. */
 export interface Timeouts {
     /** The limit for a request with all its retries. Default: 60,000. */
@@ -22,7 +22,7 @@ export interface CallOptions extends Timeouts {
 }
 /** Options of every write. */
 export interface WriteOptions extends CallOptions {
-    /** The idempotency key: 1 to 128 visible ASCII characters. Default: a random key. */
+    /** The idempotency key: 1 to 128 visible ASCII characters. Default: a unique key. */
     readonly key?: string | undefined;
 }
 /** Options of `connect`. */
@@ -40,15 +40,28 @@ export interface ApiRequest {
     readonly body?: string;
     readonly headers?: Readonly<Record<string, string>>;
     /** Present if the request may change data. Once it may have applied, it is sent again only if keyed or idempotent. */
-    readonly write?: {
-        readonly key: string | undefined;
-        readonly isIdempotent?: boolean;
-    };
-    /** The player of a request that names exactly one. Such a request must be safe to repeat. */
+    readonly write?: Write;
+    /** The first player of a transaction, or the only one of another request. Such a request must be safe to repeat. */
     readonly playerId?: string | undefined;
-    /** The response is read while it arrives, and may never end. */
-    readonly isStream?: boolean;
+    /** A POST that is safe to repeat and normally has a small response. A call stream takes it if its body is small. */
+    readonly isPoint?: boolean;
 }
+/** The properties of a request that may change data. */
+interface Write {
+    readonly key: string | undefined;
+    readonly isIdempotent?: boolean;
+    /** Without `key`, the transport chooses one, which may be numbered. Only transactions accept such keys. */
+    readonly needsKey?: boolean;
+}
+/** A client's call streams, which only Node.js has. */
+export interface CallStreams {
+    /** Whether a handshake has succeeded, which proves that the cluster accepts numbered keys. */
+    readonly hasOpened: boolean;
+    /** Starts a point call on the address with the index `node`. Returns undefined if it must use plain HTTP. */
+    start(node: number, request: ApiRequest, key: string | undefined): Connection | undefined;
+}
+/** Creates the streams to a game's URLs, which end with a slash. */
+type CallStreamsClass = new (urls: string[], authorization: string | undefined, fetch?: Fetch) => CallStreams;
 /** The `write` of a request that is safe to repeat without a key. */
 export declare const IDEMPOTENT: {
     key: undefined;
@@ -81,7 +94,7 @@ export declare function limitsOf({ deadlineMs, attemptTimeoutMs, signal }: CallO
 /** The connection settings of one game, and the address that currently responds. */
 export declare class Transport {
     #private;
-    constructor(addresses: readonly string[], options: ConnectOptions);
+    constructor(addresses: readonly string[], options: ConnectOptions, Streams?: CallStreamsClass);
     /** Returns a call's limit for a request with all its retries. */
     deadlineMs(options: CallOptions): number;
     /** Parses JSON from the server. */
@@ -92,7 +105,7 @@ export declare class Transport {
      * Sends a request until `read` accepts a successful response, an error is permanent, or the deadline passes.
      *
      * The attempt's timeout covers `read`. A reader that keeps the response open ends it through `connection`.
-     * A single-player request may first make one routed attempt on another address than the current one.
+     * A request with a `playerId` may first make one routed attempt on another address than the current one.
      */
     send<T>(request: ApiRequest, options: CallOptions, read: (response: HttpResponse, connection: Connection) => Promise<T>): Promise<T>;
     /** Sends later requests to the next address. */
@@ -102,3 +115,4 @@ export declare class Transport {
 }
 /** Percent-encodes a name for a path. URLs cannot express the segments `.` and `..`. */
 export declare function pathSegment(role: string, name: string): string;
+export {};

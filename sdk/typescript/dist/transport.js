@@ -6,11 +6,12 @@
  */
 import { compressible, gzip } from "./compression.js";
 import { errorOf, GalooError, invalid, OutcomeUnknown, positive, Rejected, UniqueViolation } from "./errors.js";
-import { fetchWith, start } from "./http.js";
+import { fetchWith, NotSent, start } from "./http.js";
 import { parseJson } from "./json.js";
-import { Backoff, sleep } from "./retry.js";
+import { Backoff, randomKey, sleep } from "./retry.js";
 import { ROUTE_HEADER, ROUTED_ATTEMPT_MS_MAX, Router } from "./routing.js";
 import { authorizations, tlsHint } from "./security.js";
+import { Slots } from "./slots.js";
 import { baseUrl } from "./url.js";
 import { decodeValue } from "./values.js";
 /** The `write` of a request that is safe to repeat without a key. */
@@ -81,8 +82,10 @@ export class Transport {
     #attemptTimeoutMs;
     /** Undefined with one address. */
     #router;
+    #streams;
+    #slots = new Slots();
     #current = 0;
-    constructor(addresses, options) {
+    constructor(addresses, options, Streams) {
         const { game, exactFloats } = options;
         if (addresses.length === 0)
             throw invalid("at least one address is required");
@@ -95,6 +98,8 @@ export class Transport {
         });
         this.#authorizations = authorizations(this.#origins, options);
         this.#customFetch = options.fetch;
+        const gameUrls = this.#origins.map((url) => url + route);
+        this.#streams = Streams && new Streams(gameUrls, this.#authorizations.other, options.fetch);
         this.#parseOptions = { exactFloats };
         this.#deadlineMs = positive("deadlineMs", options.deadlineMs ?? 60_000);
         this.#attemptTimeoutMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? 25_000);
@@ -115,7 +120,7 @@ export class Transport {
      * Sends a request until `read` accepts a successful response, an error is permanent, or the deadline passes.
      *
      * The attempt's timeout covers `read`. A reader that keeps the response open ends it through `connection`.
-     * A single-player request may first make one routed attempt on another address than the current one.
+     * A request with a `playerId` may first make one routed attempt on another address than the current one.
      */
     async send(request, options, read) {
         const { write, playerId } = request;
@@ -127,11 +132,25 @@ export class Transport {
         const attemptMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? this.#attemptTimeoutMs);
         // A small request starts without an await, because a page that is being hidden may not run again.
         const plain = compressible(request.body);
-        const prepared = plain ? { ...request, compressed: await gzip(plain) } : request;
+        const compressed = plain && (await gzip(plain));
+        const needsKey = write?.needsKey === true && write.key === undefined;
+        const slot = needsKey && this.#streams?.hasOpened ? this.#slots.acquire() : undefined;
+        const key = needsKey ? (slot?.nextKey() ?? randomKey()) : write?.key;
+        const prepared = { request, key, compressed, streams: request.isPoint && !plain ? this.#streams : undefined };
         const backoff = new Backoff(20, 1_000);
         let maybeApplied = false;
         let onlyTlsFailed = true;
-        const outcome = (error) => write && maybeApplied && !isSettling(request, error) ? new OutcomeUnknown(write.key, error) : error;
+        // An ambiguous attempt may arrive after a later one has settled the write, so its slot is never used again.
+        const releaseSlot = () => {
+            if (slot && !maybeApplied)
+                this.#slots.release(slot);
+        };
+        // Ends the request with an error.
+        const outcome = (error) => {
+            if (error.code !== "idempotency_key_conflict")
+                releaseSlot();
+            return write && maybeApplied && !isSettling(request, error) ? new OutcomeUnknown(key, error) : error;
+        };
         const router = playerId === undefined ? undefined : this.#router;
         // Excludes a routed attempt.
         let failures = 0;
@@ -147,7 +166,9 @@ export class Transport {
             let error;
             let isTransient = false;
             try {
-                return await this.#attempt(prepared, exchange, signal, read);
+                const result = await this.#attempt(prepared, exchange, signal, read);
+                releaseSlot();
+                return result;
             }
             catch (failure) {
                 error = failure instanceof MaybeApplied ? failure.error : failure;
@@ -164,7 +185,7 @@ export class Transport {
                     throw outcome(error);
                 failures++;
                 if (onlyTlsFailed && failures === this.#origins.length)
-                    throw error;
+                    throw outcome(error);
                 // Concurrent requests that fail on the same node move on by one address, not by one each.
                 if (this.#current === node)
                     this.failOver();
@@ -172,9 +193,9 @@ export class Transport {
             }
             else if (error instanceof Rejected || error.code === "idempotency_key_conflict") {
                 // Any other error may be specific to the routed address, such as that of a misconfigured proxy.
-                throw error;
+                throw outcome(error);
             }
-            const isUnsafe = write !== undefined && write.key === undefined && !write.isIdempotent && maybeApplied;
+            const isUnsafe = write !== undefined && key === undefined && !write.isIdempotent && maybeApplied;
             // The current address gets its attempt even if a routed one has left little time.
             const attemptMsMin = routed === undefined ? ATTEMPT_MS_MIN : 0;
             if (isUnsafe || performance.now() + delayMs + attemptMsMin > deadline)
@@ -189,7 +210,7 @@ export class Transport {
     /** Starts one attempt that outlives the page. It is not compressed, because the page may end before that. */
     async sendKeepalive(request) {
         try {
-            const sent = this.#httpRequest(this.#current, request);
+            const sent = this.#httpRequest(this.#current, { request, key: request.write?.key });
             await (await fetchWith(this.#customFetch ?? fetch, sent, { keepalive: true })).arrayBuffer();
         }
         catch {
@@ -197,18 +218,20 @@ export class Transport {
         }
     }
     /** Throws only `GalooError` and `MaybeApplied`. */
-    async #attempt(request, exchange, signal, read) {
+    async #attempt(prepared, exchange, signal, read) {
         const { node, timeoutMs } = exchange;
         const origin = this.#origins[node] ?? "";
         let connection;
         const abort = () => {
             exchange.isAborted = true;
-            connection?.abort();
+            connection?.abort(!signal?.aborted);
         };
         const timer = setTimeout(abort, timeoutMs);
         signal?.addEventListener("abort", abort);
         try {
-            connection = start(this.#customFetch ?? fetch, this.#httpRequest(node, request), request.isStream ?? false);
+            connection =
+                prepared.streams?.start(node, prepared.request, prepared.key) ??
+                    start(this.#customFetch ?? fetch, this.#httpRequest(node, prepared));
             // A caller's own `fetch` may have cancelled the call before it returned.
             if (exchange.isAborted)
                 connection.abort();
@@ -223,22 +246,22 @@ export class Transport {
             if (cause instanceof GalooError || cause instanceof MaybeApplied)
                 throw cause;
             if (signal?.aborted)
-                throw new MaybeApplied(cancelled(signal));
+                throw cause instanceof NotSent ? cancelled(signal) : new MaybeApplied(cancelled(signal));
             const code = cause.cause?.code;
             const reason = exchange.isAborted ? `no response in ${Math.round(timeoutMs)} ms` : (code ?? String(cause));
             const [message, hint] = [`request to ${origin} failed: ${reason}`, tlsHint(code)];
             if (hint)
                 throw new TlsFailed("unavailable", `${message}; ${hint}`, { retryable: true, cause });
             const error = new GalooError("unavailable", message, { retryable: true, cause });
-            throw NOT_CONNECTED.includes(reason) ? error : new MaybeApplied(error);
+            throw cause instanceof NotSent || NOT_CONNECTED.includes(reason) ? error : new MaybeApplied(error);
         }
         finally {
             clearTimeout(timer);
             signal?.removeEventListener("abort", abort);
         }
     }
-    #httpRequest(node, request) {
-        const { path, compressed, headers: extra, write } = request;
+    #httpRequest(node, { request, key, compressed }) {
+        const { path, headers: extra } = request;
         const body = compressed ?? request.body;
         const headers = {};
         // V8 is slow to add a property to a copy that was made by spreading.
@@ -246,8 +269,8 @@ export class Transport {
         const authorization = this.#authorizations[path === "sql" ? "sql" : "other"];
         if (authorization !== undefined)
             headers.Authorization = authorization;
-        if (write?.key !== undefined)
-            headers["Idempotency-Key"] = write.key;
+        if (key !== undefined)
+            headers["Idempotency-Key"] = key;
         if (body !== undefined)
             headers["Content-Type"] = "application/json";
         if (compressed)

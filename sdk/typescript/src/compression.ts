@@ -1,4 +1,4 @@
-/** Compression of request bodies. Responses are decompressed by `fetch` or in pool.ts. */
+/** Compression of request bodies. `fetch` decompresses responses. */
 
 /** A shorter body fits in a few packets, so compressing it would only add latency. */
 const COMPRESSED_BYTES_MIN = 16 << 10;

@@ -117,7 +117,8 @@ export function decodeEvent(wire: WireEvent): StoredEvent {
 
 /** Returns the request that appends a batch. `playerIds` are the players of its events. */
 export function batchRequest(events: readonly Encoded[], playerIds: readonly string[], key: string): ApiRequest {
-  return { path: "events", body: stringifyJson({ events }), write: { key }, playerId: onlyPlayer(playerIds) };
+  const body = stringifyJson({ events });
+  return { path: "events", body, write: { key }, playerId: onlyPlayer(playerIds), isPoint: true };
 }
 
 /** The outcome of a batch. */

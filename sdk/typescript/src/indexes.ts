@@ -146,7 +146,7 @@ export class Index {
       families,
       max_staleness_ms: options.maxStalenessMs,
     });
-    const request = { path: this.#path, body };
+    const request = { path: this.#path, body, isPoint: true };
     return this.#transport.json(request, options, (wire: { entries: WireEntry[]; cursor: string | null }) => ({
       entries: wire.entries.map((entry) => new IndexEntry(entry)),
       cursor: wire.cursor ?? undefined,

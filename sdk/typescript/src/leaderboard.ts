@@ -157,7 +157,8 @@ export class Leaderboard {
       max_staleness_ms: options.maxStalenessMs,
       includes: options.including === undefined ? undefined : encodeWrite(options.including),
     });
-    return this.#transport.json({ path: `${this.#path}/query`, body }, options, decodeRanking);
+    const request = { path: `${this.#path}/query`, body, isPoint: query.page === undefined };
+    return this.#transport.json(request, options, decodeRanking);
   }
 }
 

@@ -7,13 +7,14 @@ import { pipeline, type Readable } from "node:stream";
 import { createSecureContext } from "node:tls";
 import { createGunzip } from "node:zlib";
 
+import { secureContexts } from "./calls/bypass.js";
 import { invalid } from "./errors.js";
-import { tlsPools } from "./http.js";
 import { checkFields } from "./options.js";
-import { IDLE_MS_MAX, Pool } from "./pool.js";
 import { ROUTE_HEADER } from "./routing.js";
 import type { Fetch } from "./security.js";
 
+/** An idle connection is closed after this time, as in the global `fetch`. */
+const IDLE_MS_MAX = 4_000;
 /** The response headers that the SDK reads. */
 const RESPONSE_HEADERS = ["retry-after", ROUTE_HEADER.toLowerCase()];
 
@@ -58,7 +59,7 @@ export function tlsFetch(options: TlsOptions): Fetch {
     return new Response(streamOf(decompressed(response)), { status, headers: passedOn });
   };
 
-  tlsPools.set(fetch, new Pool(secureContext));
+  secureContexts.set(fetch, secureContext);
   return fetch;
 }
 

@@ -10,6 +10,9 @@ import { decodeValue, type Value } from "./values.js";
 /** Declines the parts of a response that the SDK derives from other data. An older server ignores it and sends them. */
 export const OMIT_COPIES = { "Galoo-Omit": "state, put-values" };
 
+/** The response to a larger read would delay the other replies of a call stream. */
+const POINT_READ_PLAYERS_MAX = 100;
+
 /** One version of a cell. */
 export interface Cell {
   readonly family: string;
@@ -168,7 +171,8 @@ export async function read<const Ids extends readonly string[]>(
     versions: options.versions,
     with_row_version: unlessFalse(options.withRowVersion),
   });
-  const request = { path: "read", body, headers: OMIT_COPIES, playerId: onlyPlayer(playerIds) };
+  const isPoint = count <= POINT_READ_PLAYERS_MAX;
+  const request = { path: "read", body, headers: OMIT_COPIES, playerId: onlyPlayer(playerIds), isPoint };
   return transport.json(request, options, ({ players }: { players: WirePlayer[] }) => {
     if (players.length !== count) throw new TypeError(`${players.length} players for ${count} ids`);
     return players.map(decodePlayer) as Players<Ids>;

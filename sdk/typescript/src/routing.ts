@@ -1,5 +1,5 @@
 /**
- * Chooses the address for the first attempt of a single-player request, without I/O or a clock.
+ * Chooses the address for the first attempt of a request with a player, without I/O or a clock.
  *
  * The router learns from the `Galoo-Route` header which node is behind each address, and which node leads each token
  * range. Every node serves every request, so a stale entry only costs one hop inside the cluster. The Python and Go
@@ -109,7 +109,7 @@ export class Router {
     return undefined;
   }
 
-  /** Learns from the end of any attempt of a single-player request. `hasFailed` means a transient failure. */
+  /** Learns from the end of any attempt of a request with a player. `hasFailed` means a transient failure. */
   record(index: number, header: string, nowMs: number, hasFailed: boolean): void {
     const address = this.#addresses[index];
     if (!address) throw new RangeError(`no address has the index ${index}`);

@@ -4,8 +4,6 @@ import { encodeEvent } from "./events.js";
 import { Encoded, type Float, type JsonObject, type JsonValue, stringifyJson } from "./json.js";
 import { checkFields, checkList, checkOptions, unlessFalse } from "./options.js";
 import { OMIT_COPIES } from "./players.js";
-import { randomKey } from "./retry.js";
-import { onlyPlayer } from "./routing.js";
 import type { Transport, WriteOptions } from "./transport.js";
 import { decodeValue, encodeValue, type Integer, type Value } from "./values.js";
 
@@ -256,9 +254,10 @@ export async function commit(
   checkOptions(options, "key", ...EXEMPTIONS);
   const sent = writes.map((write) => ({ ...write, puts: undefined }));
   const body = stringifyJson({ writes: sent, ...encodeExemptions(options) });
-  const playerId = onlyPlayer(writes.map((write) => write.player_id));
-  const key = options.key ?? randomKey();
-  const request = { path: "transactions", body, headers: OMIT_COPIES, write: { key }, playerId };
+  const playerId = writes[0]?.player_id;
+  // eslint-disable-next-line @typescript-eslint/no-unnecessary-condition -- Plain JavaScript may pass null for no key.
+  const write = { key: options.key ?? undefined, needsKey: true };
+  const request = { path: "transactions", body, headers: OMIT_COPIES, write, playerId, isPoint: true };
 
   // Parsing the sent text gives a put's result the same form as the server's copy, and shares nothing with the caller.
   const decodeResult = (wire: JsonValue, put: Encoded | undefined): Value =>

@@ -7,11 +7,12 @@
 
 import { compressible, gzip } from "./compression.js";
 import { errorOf, GalooError, invalid, OutcomeUnknown, positive, Rejected, UniqueViolation } from "./errors.js";
-import { type Connection, fetchWith, type HttpRequest, type HttpResponse, start } from "./http.js";
+import { type Connection, fetchWith, type HttpRequest, type HttpResponse, NotSent, start } from "./http.js";
 import { type JsonValue, parseJson, type ParseOptions } from "./json.js";
-import { Backoff, sleep } from "./retry.js";
+import { Backoff, randomKey, sleep } from "./retry.js";
 import { ROUTE_HEADER, ROUTED_ATTEMPT_MS_MAX, Router } from "./routing.js";
 import { authorizations, type Fetch, type SecurityOptions, tlsHint } from "./security.js";
+import { Slots } from "./slots.js";
 import { baseUrl } from "./url.js";
 import { decodeValue } from "./values.js";
 
@@ -31,7 +32,7 @@ export interface CallOptions extends Timeouts {
 
 /** Options of every write. */
 export interface WriteOptions extends CallOptions {
-  /** The idempotency key: 1 to 128 visible ASCII characters. Default: a random key. */
+  /** The idempotency key: 1 to 128 visible ASCII characters. Default: a unique key. */
   readonly key?: string | undefined;
 }
 
@@ -51,20 +52,43 @@ export interface ApiRequest {
   readonly body?: string;
   readonly headers?: Readonly<Record<string, string>>;
   /** Present if the request may change data. Once it may have applied, it is sent again only if keyed or idempotent. */
-  readonly write?: { readonly key: string | undefined; readonly isIdempotent?: boolean };
-  /** The player of a request that names exactly one. Such a request must be safe to repeat. */
+  readonly write?: Write;
+  /** The first player of a transaction, or the only one of another request. Such a request must be safe to repeat. */
   readonly playerId?: string | undefined;
-  /** The response is read while it arrives, and may never end. */
-  readonly isStream?: boolean;
+  /** A POST that is safe to repeat and normally has a small response. A call stream takes it if its body is small. */
+  readonly isPoint?: boolean;
 }
+
+/** The properties of a request that may change data. */
+interface Write {
+  readonly key: string | undefined;
+  readonly isIdempotent?: boolean;
+  /** Without `key`, the transport chooses one, which may be numbered. Only transactions accept such keys. */
+  readonly needsKey?: boolean;
+}
+
+/** A client's call streams, which only Node.js has. */
+export interface CallStreams {
+  /** Whether a handshake has succeeded, which proves that the cluster accepts numbered keys. */
+  readonly hasOpened: boolean;
+  /** Starts a point call on the address with the index `node`. Returns undefined if it must use plain HTTP. */
+  start(node: number, request: ApiRequest, key: string | undefined): Connection | undefined;
+}
+
+/** Creates the streams to a game's URLs, which end with a slash. */
+type CallStreamsClass = new (urls: string[], authorization: string | undefined, fetch?: Fetch) => CallStreams;
 
 /** The `write` of a request that is safe to repeat without a key. */
 export const IDEMPOTENT = { key: undefined, isIdempotent: true };
 
 /** A request as all of its attempts send it. */
-interface Prepared extends ApiRequest {
-  /** The gzip form of `body`, which is sent instead. */
+interface Prepared {
+  readonly request: ApiRequest;
+  readonly key: string | undefined;
+  /** The gzip form of the body, which is sent instead. */
   readonly compressed?: Uint8Array<ArrayBuffer> | undefined;
+  /** Undefined if the request must use plain HTTP. */
+  readonly streams?: CallStreams | undefined;
 }
 
 /** One attempt on one address. */
@@ -165,9 +189,11 @@ export class Transport {
   readonly #attemptTimeoutMs: number;
   /** Undefined with one address. */
   readonly #router: Router | undefined;
+  readonly #streams: CallStreams | undefined;
+  readonly #slots = new Slots();
   #current = 0;
 
-  constructor(addresses: readonly string[], options: ConnectOptions) {
+  constructor(addresses: readonly string[], options: ConnectOptions, Streams?: CallStreamsClass) {
     const { game, exactFloats } = options;
     if (addresses.length === 0) throw invalid("at least one address is required");
     this.#origins = addresses.map(baseUrl);
@@ -179,6 +205,8 @@ export class Transport {
     });
     this.#authorizations = authorizations(this.#origins, options);
     this.#customFetch = options.fetch;
+    const gameUrls = this.#origins.map((url) => url + route);
+    this.#streams = Streams && new Streams(gameUrls, this.#authorizations.other, options.fetch);
     this.#parseOptions = { exactFloats };
     this.#deadlineMs = positive("deadlineMs", options.deadlineMs ?? 60_000);
     this.#attemptTimeoutMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? 25_000);
@@ -203,7 +231,7 @@ export class Transport {
    * Sends a request until `read` accepts a successful response, an error is permanent, or the deadline passes.
    *
    * The attempt's timeout covers `read`. A reader that keeps the response open ends it through `connection`.
-   * A single-player request may first make one routed attempt on another address than the current one.
+   * A request with a `playerId` may first make one routed attempt on another address than the current one.
    */
   async send<T>(
     request: ApiRequest,
@@ -219,12 +247,23 @@ export class Transport {
     const attemptMs = positive("attemptTimeoutMs", options.attemptTimeoutMs ?? this.#attemptTimeoutMs);
     // A small request starts without an await, because a page that is being hidden may not run again.
     const plain = compressible(request.body);
-    const prepared = plain ? { ...request, compressed: await gzip(plain) } : request;
+    const compressed = plain && (await gzip(plain));
+    const needsKey = write?.needsKey === true && write.key === undefined;
+    const slot = needsKey && this.#streams?.hasOpened ? this.#slots.acquire() : undefined;
+    const key = needsKey ? (slot?.nextKey() ?? randomKey()) : write?.key;
+    const prepared = { request, key, compressed, streams: request.isPoint && !plain ? this.#streams : undefined };
     const backoff = new Backoff(20, 1_000);
     let maybeApplied = false;
     let onlyTlsFailed = true;
-    const outcome = (error: GalooError): GalooError =>
-      write && maybeApplied && !isSettling(request, error) ? new OutcomeUnknown(write.key, error) : error;
+    // An ambiguous attempt may arrive after a later one has settled the write, so its slot is never used again.
+    const releaseSlot = (): void => {
+      if (slot && !maybeApplied) this.#slots.release(slot);
+    };
+    // Ends the request with an error.
+    const outcome = (error: GalooError): GalooError => {
+      if (error.code !== "idempotency_key_conflict") releaseSlot();
+      return write && maybeApplied && !isSettling(request, error) ? new OutcomeUnknown(key, error) : error;
+    };
     const router = playerId === undefined ? undefined : this.#router;
     // Excludes a routed attempt.
     let failures = 0;
@@ -240,7 +279,9 @@ export class Transport {
       let error: GalooError;
       let isTransient = false;
       try {
-        return await this.#attempt(prepared, exchange, signal, read);
+        const result = await this.#attempt(prepared, exchange, signal, read);
+        releaseSlot();
+        return result;
       } catch (failure) {
         error = failure instanceof MaybeApplied ? failure.error : (failure as GalooError);
         maybeApplied ||= failure instanceof MaybeApplied || AMBIGUOUS.includes(error.code);
@@ -254,15 +295,15 @@ export class Transport {
       if (routed === undefined) {
         if (!isTransient) throw outcome(error);
         failures++;
-        if (onlyTlsFailed && failures === this.#origins.length) throw error;
+        if (onlyTlsFailed && failures === this.#origins.length) throw outcome(error);
         // Concurrent requests that fail on the same node move on by one address, not by one each.
         if (this.#current === node) this.failOver();
         delayMs = backoff.nextMs(delayMs);
       } else if (error instanceof Rejected || error.code === "idempotency_key_conflict") {
         // Any other error may be specific to the routed address, such as that of a misconfigured proxy.
-        throw error;
+        throw outcome(error);
       }
-      const isUnsafe = write !== undefined && write.key === undefined && !write.isIdempotent && maybeApplied;
+      const isUnsafe = write !== undefined && key === undefined && !write.isIdempotent && maybeApplied;
       // The current address gets its attempt even if a routed one has left little time.
       const attemptMsMin = routed === undefined ? ATTEMPT_MS_MIN : 0;
       if (isUnsafe || performance.now() + delayMs + attemptMsMin > deadline) throw outcome(error);
@@ -278,7 +319,7 @@ export class Transport {
   /** Starts one attempt that outlives the page. It is not compressed, because the page may end before that. */
   async sendKeepalive(request: ApiRequest): Promise<void> {
     try {
-      const sent = this.#httpRequest(this.#current, request);
+      const sent = this.#httpRequest(this.#current, { request, key: request.write?.key });
       await (await fetchWith(this.#customFetch ?? fetch, sent, { keepalive: true })).arrayBuffer();
     } catch {
       // If the page is still alive to see this failure, the buffer's regular delivery repeats the request.
@@ -287,7 +328,7 @@ export class Transport {
 
   /** Throws only `GalooError` and `MaybeApplied`. */
   async #attempt<T>(
-    request: Prepared,
+    prepared: Prepared,
     exchange: Exchange,
     signal: AbortSignal | undefined,
     read: (response: HttpResponse, connection: Connection) => Promise<T>,
@@ -297,12 +338,14 @@ export class Transport {
     let connection: Connection | undefined;
     const abort = (): void => {
       exchange.isAborted = true;
-      connection?.abort();
+      connection?.abort(!signal?.aborted);
     };
     const timer = setTimeout(abort, timeoutMs);
     signal?.addEventListener("abort", abort);
     try {
-      connection = start(this.#customFetch ?? fetch, this.#httpRequest(node, request), request.isStream ?? false);
+      connection =
+        prepared.streams?.start(node, prepared.request, prepared.key) ??
+        start(this.#customFetch ?? fetch, this.#httpRequest(node, prepared));
       // A caller's own `fetch` may have cancelled the call before it returned.
       if (exchange.isAborted) connection.abort();
       const response = await connection.response;
@@ -312,28 +355,28 @@ export class Transport {
     } catch (cause) {
       connection?.abort();
       if (cause instanceof GalooError || cause instanceof MaybeApplied) throw cause;
-      if (signal?.aborted) throw new MaybeApplied(cancelled(signal));
+      if (signal?.aborted) throw cause instanceof NotSent ? cancelled(signal) : new MaybeApplied(cancelled(signal));
       const code = (cause as { cause?: { code?: string } }).cause?.code;
       const reason = exchange.isAborted ? `no response in ${Math.round(timeoutMs)} ms` : (code ?? String(cause));
       const [message, hint] = [`request to ${origin} failed: ${reason}`, tlsHint(code)];
       if (hint) throw new TlsFailed("unavailable", `${message}; ${hint}`, { retryable: true, cause });
       const error = new GalooError("unavailable", message, { retryable: true, cause });
-      throw NOT_CONNECTED.includes(reason) ? error : new MaybeApplied(error);
+      throw cause instanceof NotSent || NOT_CONNECTED.includes(reason) ? error : new MaybeApplied(error);
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener("abort", abort);
     }
   }
 
-  #httpRequest(node: number, request: Prepared): HttpRequest {
-    const { path, compressed, headers: extra, write } = request;
+  #httpRequest(node: number, { request, key, compressed }: Prepared): HttpRequest {
+    const { path, headers: extra } = request;
     const body = compressed ?? request.body;
     const headers: Record<string, string> = {};
     // V8 is slow to add a property to a copy that was made by spreading.
     Object.assign(headers, extra);
     const authorization = this.#authorizations[path === "sql" ? "sql" : "other"];
     if (authorization !== undefined) headers.Authorization = authorization;
-    if (write?.key !== undefined) headers["Idempotency-Key"] = write.key;
+    if (key !== undefined) headers["Idempotency-Key"] = key;
     if (body !== undefined) headers["Content-Type"] = "application/json";
     if (compressed) headers["Content-Encoding"] = "gzip";
     const method = request.method ?? (body === undefined ? "GET" : "POST");

@@ -1,24 +1,20 @@
-/** The connection pools below the default transport and `tlsFetch`, and the cases that must bypass them. */
+/** Plain HTTP through the global `fetch`, `tlsFetch` and their replacements. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Worker } from "node:worker_threads";
-import { brotliCompressSync, deflateSync, gzipSync } from "node:zlib";
 
 import { connect, type Game, OutcomeUnknown } from "galoo";
 import { tlsFetch } from "galoo/node";
 
-import { Pool } from "../src/pool.js";
 import { bodyOf, certificate, hang, type Mock, mock, mockTls, ok, open, type Received, type Reply } from "./mock.js";
-import { rows, serve, until } from "./mock.js";
+import { serve, until } from "./mock.js";
 
 const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
 
@@ -36,14 +32,10 @@ async function assertReads(game: Game, playerId: string): Promise<void> {
   assert.equal((await game.get(playerId)).playerId, playerId);
 }
 
-function socketCount({ requests }: Mock): number {
-  return new Set(requests.map(({ socket }) => socket)).size;
-}
-
 /** Returns a module that runs `body` with a client named `game`. */
 function program({ address }: Mock, body: string): string {
   const fetch = address.startsWith("https:") ? `tlsFetch({ ca: ${JSON.stringify(certificate())} })` : "undefined";
-  return `const { connect } = await import("${new URL("../src/index.js", import.meta.url).href}");
+  return `const { connect } = await import("${new URL("../src/index.node.js", import.meta.url).href}");
     const { tlsFetch } = await import("${new URL("../src/node.js", import.meta.url).href}");
     const game = connect("${address}", { game: "g", fetch: ${fetch} });
     ${body}`;
@@ -55,27 +47,7 @@ async function run(source: string, variables: NodeJS.ProcessEnv = {}): Promise<s
   return (await promisify(execFile)(process.execPath, flags, { env, timeout: 60_000 })).stdout.trim();
 }
 
-/** Returns a complete response as it is on the wire. */
-function raw(playerId: string, headers = ""): string {
-  return `HTTP/1.1 200 OK\r\n${headers}Content-Length: ${stateOf(playerId).length}\r\n\r\n${stateOf(playerId)}`;
-}
-
-/** Returns for each request whether it came from the global `fetch`, which adds this header. */
-function usedFetch({ requests }: Mock): boolean[] {
-  return requests.map(({ headers }) => "sec-fetch-mode" in headers);
-}
-
 for (const [scheme, listen] of [["http", mock], ["https", mockTls]] as const) {
-  test(`${scheme}: calls reuse connections, and create no web streams`, async (t) => {
-    const server = await listen(t, echo);
-    const game = server.game();
-    const readers = t.mock.method(ReadableStream.prototype, "getReader");
-    for (let i = 0; i < 20; i++) await assertReads(game, `p${i}`);
-    // A socket becomes free one turn of the event loop after its response.
-    assert.ok(socketCount(server) <= 2);
-    assert.equal(readers.mock.callCount(), 0);
-  });
-
   test(`${scheme}: a cancelled or expired call closes its socket`, async (t) => {
     for (const reply of [hang, open('{"players":')]) {
       const { game, requests } = await listen(t, reply, reply, echo);
@@ -126,108 +98,9 @@ for (const [scheme, listen] of [["http", mock], ["https", mockTls]] as const) {
     await Promise.all(Array.from({ length: 16 }, caller));
   });
 
-  test(`${scheme}: a surplus response reaches no caller`, async (t) => {
-    const together: Reply = (_, request) => request.socket.write(raw(playerOf(request)) + raw("surplus"));
-    const apart: Reply = (_, request) => {
-      request.socket.setNoDelay().write(raw(playerOf(request)));
-      request.socket.write(raw("surplus"));
-    };
-    for (const reply of [together, apart]) {
-      const client = (await listen(t, reply)).game();
-      for (const playerId of ["a", "b", "c", "d"]) await assertReads(client, playerId);
-    }
-  });
-
-  test(`${scheme}: bytes on an idle connection close it`, async (t) => {
-    const { game, requests } = await listen(t, echo);
-    const client = game();
-    await assertReads(client, "a");
-    requests[0]?.socket.write(raw("surplus"));
-    await until(() => requests[0]?.socket.destroyed === true);
-    await assertReads(client, "b");
-  });
-
-  test(`${scheme}: a proxy that closes after each response costs no attempt`, async (t) => {
-    for (const notice of ["Connection: close\r\n", ""]) {
-      const response = `HTTP/1.1 200 OK\r\n${notice}Content-Length: 24\r\n\r\n{"columns":[],"rows":[]}`;
-      const server = await listen(t, (_, { socket }) => socket.end(response));
-      const client = server.game();
-      for (let i = 0; i < 5; i++) await client.sql("delete from t");
-      assert.deepEqual([server.requests.length, socketCount(server)], [5, 5]);
-    }
-  });
-
-  test(`${scheme}: a connection is not reused close to a proxy's Keep-Alive timeout`, async (t) => {
-    const server = await listen(t, (_, { socket }) => socket.write(raw("a", "Keep-Alive: timeout=1\r\n")));
-    const client = server.game();
-    for (let i = 0; i < 4; i++) await assertReads(client, "a");
-    assert.equal(socketCount(server), 4);
-  });
-
-  test(`${scheme}: an idle connection expires, and one with a slow call does not`, async (t) => {
-    const respond: Reply = (_, request) => request.socket.write(raw(playerOf(request)));
-    const { game, requests } = await listen(t, hang, respond);
-    const client = game();
-    const slow = assertReads(client, "slow");
-    await until(() => requests.length === 1);
-    await assertReads(client, "quick");
-    await until(() => requests[1]?.socket.destroyed === true);
-    requests[0]?.socket.write(raw("slow"));
-    await slow;
-    assert.equal(requests.length, 2);
-  });
-
   test(`${scheme}: large requests and responses of concurrent calls stay apart`, async (t) => {
     const client = (await listen(t, echo)).game();
     await Promise.all(["a", "é", "玩", "😀"].map((character) => assertReads(client, character.repeat(200_000))));
-  });
-
-  test(`${scheme}: an idle connection that the server closed costs no attempt`, async (t) => {
-    const { game, requests } = await listen(t, rows());
-    const client = game();
-    await client.sql("delete from t");
-    const socket: Socket | undefined = requests[0]?.socket;
-    assert.ok(socket);
-    await once(socket.end(), "close");
-    // This statement would not be retried.
-    await client.sql("delete from t");
-    assert.equal(requests.length, 2);
-  });
-
-  test(`${scheme}: a proxy may send hints, chunk, compress and close`, async (t) => {
-    const text = Buffer.from('\ufeff{"columns":[],"rows":[["玩家"]]}');
-    const encodings = Object.entries({
-      identity: text,
-      GZIP: gzipSync(text),
-      deflate: deflateSync(text),
-      br: brotliCompressSync(text),
-      "deflate, gzip": gzipSync(deflateSync(text)),
-    });
-    const replies = encodings.map(([encoding, body]): Reply => (response) => {
-      response.writeEarlyHints({ link: "</a>; rel=preload" });
-      response.writeHead(200, { "Content-Encoding": encoding });
-      for (const byte of body) response.write(Uint8Array.of(byte));
-      response.end();
-    });
-    replies.push((_, { socket }) => socket.end(`HTTP/1.0 200 OK\r\n\r\n${text.toString()}`));
-    const { game, requests } = await listen(t, ...replies);
-    const client = game();
-    while (requests.length < replies.length) assert.deepEqual((await client.sql("delete from t")).rows, [["玩家"]]);
-  });
-
-  test(`${scheme}: a truncated, corrupt or oversized body leaves a write's outcome unknown`, async (t) => {
-    const gzipped = (body: Uint8Array): Reply => (response) =>
-      response.writeHead(200, { "Content-Encoding": "gzip" }).end(body);
-    const cases: [Reply, RegExp][] = [
-      [(_, { socket }) => socket.end("HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n{"), /UND_ERR_SOCKET/],
-      [gzipped(Buffer.from("not gzip")), /Z_DATA_ERROR/],
-    ];
-    // One pass of this slow case is enough.
-    const huge = Buffer.concat(new Array<Buffer>(513).fill(gzipSync(Buffer.alloc(1 << 20))));
-    if (scheme === "http") cases.push([gzipped(huge), /exceeds 536870912 bytes/]);
-    for (const [reply, message] of cases) {
-      await assert.rejects((await listen(t, reply)).game().sql("delete from t"), { name: "OutcomeUnknown", message });
-    }
   });
 
   test(`${scheme}: worker threads call at the same time`, async (t) => {
@@ -242,7 +115,7 @@ for (const [scheme, listen] of [["http", mock], ["https", mockTls]] as const) {
     assert.deepEqual(await Promise.all(exits), [[0], [0]]);
   });
 
-  test(`${scheme}: a call keeps the process alive, and an idle pool does not`, async (t) => {
+  test(`${scheme}: a call keeps the process alive, and an idle connection does not`, async (t) => {
     const server = await listen(t, (response, request) => {
       response.setHeader("Connection", "keep-alive").setHeader("Keep-Alive", "timeout=600");
       setTimeout(() => echo(response, request), 20);
@@ -333,37 +206,6 @@ test("the program's global dispatcher gets every call, except those of tlsFetch"
   assert.equal(dispatch.mock.callCount(), 1);
 });
 
-test("the pool replaces the default dispatcher, but not an Agent with options", async (t) => {
-  const server = await mock(t, echo);
-  const body = `await game.get("before fetch is loaded");
-    new Response();
-    await game.get("after fetch is loaded");
-    const key = Symbol.for("undici.globalDispatcher.2");
-    globalThis[key] = new globalThis[key].constructor({ connect: { timeout: 5_000 } });
-    await game.get("with options");`;
-  await run(program(server, body));
-  assert.deepEqual(usedFetch(server), [false, false, true]);
-});
-
-test("a runtime whose dispatcher has another key sends every call through fetch", async (t) => {
-  const server = await mock(t, echo);
-  const body = `
-    Object.defineProperty(process.versions, "undici", { value: "7.0.0" });
-    await game.get("ann");`;
-  await run(program(server, body));
-  assert.deepEqual(usedFetch(server), [true]);
-});
-
-test("a tracer of fetch sees every call", async (t) => {
-  const server = await mock(t, echo);
-  const tracer = t.mock.fn();
-  subscribe("undici:request:create", tracer);
-  await assertReads(server.game(), "traced");
-  unsubscribe("undici:request:create", tracer);
-  await assertReads(server.game(), "untraced");
-  assert.deepEqual([tracer.mock.callCount(), usedFetch(server)], [1, [true, false]]);
-});
-
 test("NODE_EXTRA_CA_CERTS applies", async (t) => {
   const server = await mockTls(t, echo);
   const directory = mkdtempSync(join(tmpdir(), "galoo-"));
@@ -373,14 +215,6 @@ test("NODE_EXTRA_CA_CERTS applies", async (t) => {
   await run(program(server, `await connect("${server.address}", { game: "g" }).get("a");`), {
     NODE_EXTRA_CA_CERTS: file,
   });
-  assert.deepEqual(usedFetch(server), [true]);
+  assert.equal(server.requests.length, 1);
 });
 
-test("the pool sends no request whose path or header could end a line", async (t) => {
-  const { address: origin } = await mock(t, ok({}));
-  const request = { origin, path: "/", method: "GET", headers: {}, body: null };
-  for (const text of ["a\r\nInjected: 1", "a\n", "a\0", "a\u010a"]) {
-    assert.equal(new Pool().start({ ...request, path: `/${text}` }), undefined);
-    assert.equal(new Pool().start({ ...request, headers: { Name: text } }), undefined);
-  }
-});

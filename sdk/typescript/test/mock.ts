@@ -2,7 +2,8 @@
 
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { createServer, type IncomingHttpHeaders, type RequestListener, type ServerResponse } from "node:http";
+import type { IncomingHttpHeaders, RequestListener, Server, ServerResponse } from "node:http";
+import { createServer } from "node:http";
 import { createServer as createTlsServer } from "node:https";
 import type { AddressInfo, Socket } from "node:net";
 import { buffer } from "node:stream/consumers";
@@ -26,6 +27,7 @@ export interface Received {
 export type Reply = (response: ServerResponse, request: Received) => unknown;
 
 export interface Mock {
+  server: Server;
   address: string;
   requests: Received[];
   game: (options?: Partial<ConnectOptions>) => Game;
@@ -68,13 +70,15 @@ export async function serve(t: TestContext, replies: Reply[], pem: string | unde
   };
   const tls = { key: pem, cert: pem, ca: pem, requestCert: true, rejectUnauthorized: false };
   const server = pem ? createTlsServer(tls, listener) : createServer(listener);
+  // Like release 0.4.0, the server has no call streams.
+  server.on("upgrade", (_, socket) => socket.on("error", hang).end("HTTP/1.1 404 Not Found\r\n\r\n"));
   await once(server.listen(0, "127.0.0.1"), "listening");
   const stop = (): void => server.close().closeAllConnections();
   t.after(stop);
   const address = `${pem ? "https" : "http"}://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const game: Mock["game"] = (options) =>
     connect(address, { game: "g", fetch: pem ? tlsFetch({ ca: pem }) : undefined, ...options });
-  return { address, requests, stop, game };
+  return { server, address, requests, stop, game };
 }
 
 /** Responds with a value, or with JSON text. */

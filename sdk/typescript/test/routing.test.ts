@@ -143,7 +143,7 @@ function write(game: Game, playerIds = ["a"], options?: CommitOptions): Promise<
   return tx.commit(options);
 }
 
-test("single-player requests go to the leader", async (t) => {
+test("transactions and single-player requests go to the leader", async (t) => {
   const nodes = [await mock(t, asNode(1)), await mock(t, asNode(3)), await mock(t, asNode(2))];
   const game = connectAll(...nodes);
   for (let i = 0; i < 3; i++) await write(game);
@@ -151,18 +151,19 @@ test("single-player requests go to the leader", async (t) => {
 
   const event = { playerId: "a", eventType: "t" };
   await write(game, ["a", "a"]);
+  await write(game, ["a", "x".repeat(241)]);
   await game.get("a");
   await game.append([event, event]);
   const buffer = game.buffer();
   buffer.add(event);
   await buffer.close();
-  assert.deepEqual(counts(...nodes), [1, 1, 5]);
+  assert.deepEqual(counts(...nodes), [1, 1, 6]);
 
-  await write(game, ["a", "b"]);
+  await write(game, ["x".repeat(241), "a"]);
   await game.getMany(["a", "b"]);
   await game.append([event, { ...event, playerId: "b" }]);
   await write(game, ["x".repeat(241)]);
-  assert.deepEqual(counts(...nodes), [5, 1, 5]);
+  assert.deepEqual(counts(...nodes), [5, 1, 6]);
 });
 
 test("a rejection is final and teaches the route", async (t) => {

@@ -1,11 +1,12 @@
-// The Node.js caller of sdks.py, which describes the command line and the output. NODE_PATH must lead to `pg`.
+// The Node.js caller of sdks.py, which describes the command line and the output. NODE_PATH must lead to `pg`
+// and `ws`.
 
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { parseArgs } from "node:util";
 
-import { connect } from "../../../sdk/typescript/dist/index.js";
+import { connect } from "../../../sdk/typescript/dist/index.node.js";
 import { tlsFetch } from "../../../sdk/typescript/dist/node.js";
 
 const CELL_BYTES = 500;

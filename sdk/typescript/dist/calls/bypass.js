@@ -1,0 +1,64 @@
+/// <reference types="node" />
+/**
+ * Decides whether a call stream may replace `fetch`.
+ *
+ * It may only while the program has left `fetch` as Node.js provides it, so that proxies, mocks and tracers see every
+ * request. A program may change that at any time.
+ */
+import { channel } from "node:diagnostics_channel";
+/** The `fetch` of Node.js sends through the dispatcher under this key, which undici's `setGlobalDispatcher` sets. */
+const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
+/** The TLS settings of each `fetch` that `tlsFetch` has returned. */
+export const secureContexts = new WeakMap();
+const runtime = globalThis;
+/** Before undici 8 the dispatcher has another key, so a stream could bypass a proxy. */
+const isDispatcherKnown = Number.parseInt(process.versions.undici ?? "0") >= 8;
+/** For each global `fetch` and global dispatcher so far, whether it is the default of Node.js. */
+const defaults = new WeakMap();
+/** The diagnostics channel on which tracers observe the requests of `fetch`. */
+const tracers = channel("undici:request:create");
+/** Returns whether a direct connection to `url` is equivalent to a client's `fetch`, by default the global one. */
+export function canBypass(fetch, url) {
+    const globalFetch = runtime.fetch;
+    if (!globalFetch || !isDefault(globalFetch, isBuiltInFetch))
+        return false;
+    // `tlsFetch` itself refuses a plaintext address.
+    if (fetch && fetch !== globalFetch)
+        return secureContexts.has(fetch) && url.startsWith("https:");
+    // Node.js creates the dispatcher at the first use of `fetch`, or at its start if it uses the proxy variables.
+    const dispatcher = runtime[GLOBAL_DISPATCHER];
+    return isDispatcherKnown && (!dispatcher || isDefault(dispatcher, isPlainAgent)) && !tracers.hasSubscribers;
+}
+/** Caches the result of `check`. */
+function isDefault(value, check) {
+    if (!defaults.has(value))
+        defaults.set(value, check(value));
+    return defaults.get(value) === true;
+}
+/** A test suite may replace the global before it imports the SDK, so only the source identifies the original. */
+function isBuiltInFetch(fetch) {
+    return Function.prototype.toString.call(fetch).includes("internal/deps/undici/undici");
+}
+/**
+ * Returns whether a dispatcher is undici's `Agent` without options or interceptors.
+ *
+ * undici keeps its settings under private symbols. If they change, the result is false and requests use `fetch`.
+ */
+function isPlainAgent(dispatcher) {
+    const prototype = Object.getPrototypeOf(dispatcher);
+    if (prototype?.constructor.name !== "Agent")
+        return false;
+    if (Reflect.get(dispatcher, "dispatch") !== Reflect.get(prototype, "dispatch"))
+        return false;
+    const symbols = Object.getOwnPropertySymbols(dispatcher);
+    const setting = (name) => {
+        const symbol = symbols.find(({ description }) => description === name);
+        return symbol && Reflect.get(dispatcher, symbol);
+    };
+    const factory = setting("factory");
+    const options = setting("options");
+    if (typeof factory !== "function" || factory.name !== "defaultFactory" || !options)
+        return false;
+    // The default of `maxOrigins` is infinite.
+    return Object.values(options).every((value) => value === undefined || value === Infinity);
+}

@@ -1,0 +1,9 @@
+/** `galoo` as Node.js resolves it: the exports of index.ts, with call streams. Browsers never load this module. */
+import { NodeCallStreams } from "./calls/streams.js";
+import { Game } from "./game.js";
+import { Transport } from "./transport.js";
+export * from "./index.js";
+/** Returns a client for one game, given the HTTP addresses of one or more nodes. Sends no request. */
+export function connect(addresses, options) {
+    return new Game(new Transport(typeof addresses === "string" ? [addresses] : addresses, options, NodeCallStreams));
+}
