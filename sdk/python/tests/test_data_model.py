@@ -1,6 +1,8 @@
 """The behaviour that a healthy, current cluster cannot show: older servers, lost responses, conflicts and waits."""
 
 import asyncio
+import copy
+import dataclasses
 import gzip
 import json
 import pickle
@@ -70,6 +72,27 @@ class DataModel(Case):
             self.assertEqual(
                 (seen.headers["Galoo-Omit"], seen.headers["Accept-Encoding"]), ("state, put-values", "gzip")
             )
+
+    async def test_a_player_behaves_like_a_dataclass_before_its_cells_are_built(self):
+        response = row(5, "q", "q", "b", "j")
+        cells = response["players"][0]["cells"]
+        cells[2] |= {"value": {"$bytes": "/w=="}, "expires_ms": 9}
+        cells[3] |= {"family": "g", "value": {"$json": {"$float": "NaN"}}}
+        fields = [("f", "q", 0, 1, None), ("f", "q", 1, 1, None), ("f", "b", b"\xff", 1, 9)]
+        fields.append(("g", "j", {"$float": "NaN"}, 1, None))
+        state = {"f": {"q": 0, "b": b"\xff"}, "g": {"j": {"$float": "NaN"}}}
+        expected = galoo.Player("a", state, [galoo.Cell(*cell) for cell in fields], 5)
+
+        game = self.connect(self.serve(lambda _: response))
+        for convert in (lambda player: player, repr, pickle.dumps, copy.copy, dataclasses.asdict, dataclasses.replace):
+            actual = convert(await self.do(game.get, "a"))
+            if convert is pickle.dumps:
+                self.assertEqual(pickle.loads(actual), expected)
+            else:
+                self.assertEqual(actual, convert(expected))
+        player = await self.do(game.get, "a")
+        self.assertIs(player.cells, player.cells)
+        self.assertFalse(hasattr(player, "missing"))
 
     async def test_update_reads_a_selection_with_the_row_version(self):
         server = self.serve(row(5, "q"), COMMITTED)

@@ -158,18 +158,19 @@ class Routing(Case):
         self.assertEqual([len(node.seen) for node in nodes], [1, 1, 1])
 
         await self.do(write(game, "a", "a"))
+        await self.do(write(game, "a", "x" * 241))
         await self.do(game.get, "a")
         await self.do(game.append, [galoo.Event("a", "t")] * 2)
         buffer = game.buffer()
         await self.do(buffer.add, galoo.Event("a", "t"))
         await self.do(buffer.close)
-        self.assertEqual([len(node.seen) for node in nodes], [1, 1, 5])
+        self.assertEqual([len(node.seen) for node in nodes], [1, 1, 6])
 
-        await self.do(write(game, "a", "b"))
+        await self.do(write(game, "x" * 241, "a"))
         await self.do(game.get_many, ["a", "b"])
         await self.do(game.append, [galoo.Event("a", "t"), galoo.Event("b", "t")])
         await self.do(write(game, "x" * 241))
-        self.assertEqual([len(node.seen) for node in nodes], [5, 1, 5])
+        self.assertEqual([len(node.seen) for node in nodes], [5, 1, 6])
 
     async def test_a_rejection_is_final_and_teaches_the_route(self):
         nodes = [self.node(node, error(409, "cell_conflict")) for node in (1, 2)]

@@ -17,6 +17,7 @@ HEAD_BYTES_MAX = 128 << 10
 # After decompression. A node's largest response is a SQL result of 64 MiB.
 BODY_BYTES_MAX = 512 << 20
 
+_PRINTABLE = bytes(range(0x20, 0x7F))
 _PORTS = {"http": 80, "https": 443}
 # Makes zlib accept both the `gzip` and the `deflate` encoding.
 _ZLIB_ANY_HEADER = zlib.MAX_WBITS | 32
@@ -106,7 +107,8 @@ class Request:
             lines.append(f"Content-Length: {len(self.body)}")
 
         text = "".join(lines)
-        if not (text.isascii() and text.isprintable()):
+        # This is several times quicker than `isprintable`.
+        if not text.isascii() or text.encode().translate(None, _PRINTABLE):
             raise GalooError("the path and the headers of a request must consist of printable ASCII characters")
         return "\r\n".join(lines).encode() + b"\r\n\r\n" + self.body
 

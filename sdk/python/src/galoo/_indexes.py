@@ -1,14 +1,13 @@
 """The queries of an index on state, as operations that do no I/O."""
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypedDict
 
 from ._errors import GalooError
 from ._models import IndexEntry, IndexPage
 from ._protocol import Endpoint, Operation, path_segment
-from ._state import cells_of, state_of
-from ._values import Value, dumps, encode, present, strings
+from ._state import row_of, set_field
+from ._values import Value, dumps, encode, loads, present, strings
 
 
 class QueryOptions(TypedDict, total=False):
@@ -29,12 +28,13 @@ class QueryOptions(TypedDict, total=False):
 
 
 def _entry(fields: Any) -> IndexEntry:
-    cells = cells_of(fields)
-    return IndexEntry(fields["player_id"], fields["qualifier"], state_of(cells), cells)
+    entry = row_of(IndexEntry, fields)
+    set_field(entry, "qualifier", fields["qualifier"])
+    return entry
 
 
 def _page(body: bytes) -> IndexPage:
-    document = json.loads(body)
+    document = loads(body)
     return IndexPage([_entry(fields) for fields in document["entries"]], document["cursor"])
 
 

@@ -116,8 +116,30 @@ class Cell:
     expires_ms: int | None
 
 
+class _LazyCells:
+    """Builds a row's `cells` at their first use, because most callers read only `state`.
+
+    A row from a response has `_wire_cells`, whose values are decoded, and its slot `cells` is unset until then.
+    """
+
+    __slots__ = ("_wire_cells",)
+
+    # A type checker would accept any attribute of a class with this method.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            if name != "cells":
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self)
+            cells = [
+                Cell(cell["family"], cell["qualifier"], cell["value"], int(cell["version"]), cell.get("expires_ms"))
+                for cell in self._wire_cells
+            ]
+            object.__setattr__(self, "cells", cells)
+            return cells
+
+
 @dataclass(frozen=True, slots=True)
-class Player:
+class Player(_LazyCells):
     """A player's state. An unknown player has no cells."""
 
     player_id: str
@@ -160,7 +182,7 @@ class IndexStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class IndexEntry:
+class IndexEntry(_LazyCells):
     """A row that an index has found, with its indexed cells and those of the requested families."""
 
     player_id: str

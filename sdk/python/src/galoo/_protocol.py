@@ -104,12 +104,15 @@ def failure_of(outcome: Response | TransportError, url: str) -> Failure:
     return Failure(error, retryable, outcome.status >= 500 and outcome.status != 503)
 
 
-def _result_of[T](outcome: Response | TransportError, url: str, parse: Callable[[bytes], T | Failure]) -> T | Failure:
+def _result_of[T](
+    outcome: Response | TransportError, request: Request, parse: Callable[[bytes], T | Failure]
+) -> T | Failure:
     if not isinstance(outcome, Response) or outcome.status != 200:
-        return failure_of(outcome, url)
+        return failure_of(outcome, request.address.url(request.path))
     try:
         return parse(outcome.body)
     except (ValueError, KeyError, TypeError, ArithmeticError) as error:
+        url = request.address.url(request.path)
         return Failure(GalooError(f"{url}: invalid response: {error!r}", code="internal"), True, True)
 
 
@@ -151,7 +154,7 @@ def _game_address(text: str, game: str, needs_tls: bool) -> Address:
 class Endpoint:
     """A game's addresses and credentials. Calls use the `current` node until it fails, and then the next one.
 
-    A single-player request may first make one routed attempt on another node, which `Router` chooses.
+    A request with a `player_id` may first make one routed attempt on another node, which `Router` chooses.
     """
 
     def __init__(
@@ -230,8 +233,9 @@ class Endpoint:
                 seconds = min(seconds / 2, ROUTED_ATTEMPT_SECONDS_MAX)
             outcome = failure = None
             try:
-                outcome = yield Request(method, address, path, headers, body, max(min(attempt_timeout, seconds), 0.01))
-                result = _result_of(outcome, address.url(path), parse)
+                request = Request(method, address, path, headers, body, max(min(attempt_timeout, seconds), 0.01))
+                outcome = yield request
+                result = _result_of(outcome, request, parse)
                 if not isinstance(result, Failure):
                     return result
                 failure = result

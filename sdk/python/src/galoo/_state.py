@@ -16,6 +16,8 @@ _OMIT = {"Galoo-Omit": "state, put-values"}
 # A row's maximum number of cells, so that only its size ends a page.
 _PAGE_CELLS = 100_000
 _WIRE_NAMES = {"from_qualifier": "from", "to_qualifier": "to"}
+# Initialises a field of a frozen dataclass.
+set_field = object.__setattr__
 
 
 class Selection(TypedDict, total=False):
@@ -51,12 +53,38 @@ def marks(source: bool, sink: bool, sources: Iterable[str], sinks: Iterable[str]
     return {"source": source, "sink": sink} | named
 
 
-def cells_of(fields: Any) -> list[Cell]:
-    """Returns the cells of a player or an index entry."""
-    return [
-        Cell(cell["family"], cell["qualifier"], decode(cell["value"]), int(cell["version"]), cell.get("expires_ms"))
-        for cell in fields["cells"]
-    ]
+def row_of[T](kind: type[T], fields: Any) -> T:
+    """Returns a player or an index entry with its `player_id`, `state` and `cells`. The caller sets other fields."""
+    state: dict[str, dict[str, Any]] = {}
+    values: dict[str, Any] = {}
+    family = None
+    cells = fields["cells"]
+    # This loop is most of the time of a large read. A family's cells are adjacent, and the newest version comes first.
+    for cell in cells:
+        if cell["family"] != family:
+            family = cell["family"]
+            values = state.setdefault(family, {})
+        value = cell["value"]
+        if type(value) is dict:
+            value = cell["value"] = decode(value)
+        values.setdefault(cell["qualifier"], value)
+
+    row = object.__new__(kind)
+    set_field(row, "player_id", fields["player_id"])
+    set_field(row, "state", state)
+    set_field(row, "_wire_cells", cells)
+    return row
+
+
+def _players(body: bytes) -> list[Player]:
+    players = []
+    for fields in loads(body)["players"]:
+        player = row_of(Player, fields)
+        version = fields.get("version")
+        set_field(player, "version", None if version is None else int(version))
+        set_field(player, "cursor", fields.get("cursor"))
+        players.append(player)
+    return players
 
 
 def state_of(cells: Iterable[Cell]) -> dict[str, dict[str, Any]]:
@@ -69,49 +97,39 @@ def state_of(cells: Iterable[Cell]) -> dict[str, dict[str, Any]]:
 
 def commit(endpoint: Endpoint, writes: Writes, key: str | None, marked: dict[str, Any]) -> Operation[Committed]:
     """Commits a transaction."""
-    puts = {
-        (write, index): mutation["value"]
-        for write, fields in enumerate(writes._writes)
-        for index, mutation in enumerate(fields.get("mutations", ()))
-        if mutation["op"] == "put"
-    }
-
-    def result(write: int, index: int, wire: Any) -> Any:
-        # The copy keeps the caller from changing the transaction through its result.
-        return decode(copy_document(puts[write, index]) if wire is None and (write, index) in puts else wire)
+    sent = writes._writes
 
     def parse(body: bytes) -> Committed:
         document = loads(body)
-        results = [
-            [result(write, index, wire) for index, wire in enumerate(fields["values"])]
-            for write, fields in enumerate(document["results"])
-        ]
+        results = [fields["values"] for fields in document["results"]]
+        for values, write in zip(results, sent, strict=False):
+            mutations = write.get("mutations", ())
+            for index, wire in enumerate(values):
+                if wire is None and index < len(mutations) and mutations[index]["op"] == "put":
+                    # The copy keeps the caller from changing the transaction through its result.
+                    values[index] = decode(copy_document(mutations[index]["value"]))
+                elif type(wire) is dict:
+                    values[index] = decode(wire)
         return Committed(int(document["version"]), results, document["duplicate"])
 
-    body = dumps({"writes": writes._writes} | marked)
-    player_id = only_player(write["player_id"] for write in writes._writes)
+    body = dumps({"writes": sent, **marked})
+    player_id = sent[0]["player_id"] if sent else None
     key = idempotency_key(key)
     return endpoint.send("POST", "/transactions", body, parse, key=key, headers=_OMIT, player_id=player_id)
 
 
 def read(endpoint: Endpoint, player_ids: Iterable[str], options: Mapping[str, object]) -> Operation[list[Player]]:
     """Reads players at one instant. `options` are `ReadOptions`."""
-
-    def player(fields: Any) -> Player:
-        cells = cells_of(fields)
-        version = None if fields.get("version") is None else int(fields["version"])
-        return Player(fields["player_id"], state_of(cells), cells, version, fields.get("cursor"))
-
-    def parse(body: bytes) -> list[Player]:
-        return [player(fields) for fields in loads(body)["players"]]
-
     ids = strings("player_ids", player_ids)
     if not ids:
         return []
-    # An older server refuses an unknown field even if it is false.
-    fields = {_WIRE_NAMES.get(name, name): value for name, value in options.items() if value is not False}
-    body = dumps(present(player_ids=ids, **fields))
-    return (yield from endpoint.send("POST", "/read", body, parse, headers=_OMIT, player_id=only_player(ids)))
+    request: dict[str, object] = {"player_ids": ids}
+    for name, value in options.items():
+        # An older server refuses an unknown field even if it is false.
+        if value is not None and value is not False:
+            request[_WIRE_NAMES.get(name, name)] = value
+    player_id = ids[0] if len(ids) == 1 else only_player(ids)
+    return (yield from endpoint.send("POST", "/read", dumps(request), _players, headers=_OMIT, player_id=player_id))
 
 
 def _read_in_pages(endpoint: Endpoint, player_id: str, selection: Mapping[str, object]) -> Operation[Player | None]:
