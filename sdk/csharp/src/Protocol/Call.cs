@@ -47,7 +47,7 @@ internal sealed class Call
 
     public string? Key => Headers.GetValueOrDefault("Idempotency-Key");
 
-    /// <summary>The only player of the request, to whose leader the first attempt is routed.</summary>
+    /// <summary>The player to whose leader the first attempt is routed.</summary>
     public string? PlayerId { get; private set; }
 
     /// <summary>An error with this code is the write's result even after an attempt whose outcome is unknown.</summary>

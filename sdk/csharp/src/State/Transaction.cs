@@ -97,7 +97,7 @@ public sealed partial class GalooClient
         var call = new Call("POST", "/transactions", body, Effect.IdempotentWrite)
             .WithKey(key)
             .WithoutCopies()
-            .ForPlayers(writes.Items.Select(write => write.PlayerId));
+            .ForPlayers(writes.Items.Take(1).Select(write => write.PlayerId));
         return _endpoint.SendAsync(call, response => new Committed(response, encoded), cancellation);
     }
 }
