@@ -36,7 +36,7 @@ from load_generator import (
     timed,
 )
 from rounds import rotated
-from store_servers import Cassandra, Galoo, Kafka, Postgres, Redis, Server
+from store_servers import SDK_DRIVER, Cassandra, Galoo, Kafka, Postgres, Redis, Server
 from tables import number, print_table, ratios, spread
 
 CLIENTS = 64
@@ -59,13 +59,17 @@ PEERS: dict[str, Callable[[str, str], Server]] = {
 
 @dataclass(frozen=True)
 class Case:
-    """A workload of the load generator. `needs` is one of `Server.features`."""
+    """A workload of the load generator. `needs` is one of `Server.features`.
+
+    Galoo is called over gRPC, or with `uses_sdk` through the Go SDK, whose writes have idempotency keys.
+    """
 
     name: str
     workload: str
     clients: int = CLIENTS
     needs: str = "database"
     distribution: str = "uniform"
+    uses_sdk: bool = False
 
 
 # The reads come first, while the data is still settled.
@@ -76,7 +80,7 @@ OPERATIONS = [
     Case("range", "range", 16),
     Case("rank", "rank", 4, "economy"),
     Case("newest-fresh", "newest-fresh", 16),
-    Case("write", "write"),
+    Case("write", "write", uses_sdk=True),
     Case("trade", "trade", needs="economy"),
     Case("append-1-client", "append", 1, "log"),
     Case("append", "append", needs="log"),
@@ -115,8 +119,10 @@ class Group:
 
     def run(self, server: Server, case: Case, seconds: float, *flags: str) -> Result:
         load = [f"-clients={case.clients}", f"-distribution={case.distribution}"]
+        load += timed(seconds, self.args.seconds / 4)
+        driver = SDK_DRIVER if case.uses_sdk and isinstance(server, Galoo) else None
         with server.resumed():
-            return self.generator.run(server, case.workload, *load, *timed(seconds, self.args.seconds / 4), *flags)
+            return self.generator.run(server, case.workload, *load, *flags, driver=driver)
 
     def warm_up(self, case: Case) -> Rounds:
         """Runs a closed loop that is not reported, to fill the caches and to let the JVMs compile the workload."""
