@@ -21,6 +21,7 @@ DEFAULT = [
     "tls",
     "protocols",
     "sdks",
+    "breadth",
     "stores",
     "growth",
     "overview",

@@ -163,7 +163,10 @@ class GalooCluster(Cluster):
 
 
 class Galoo(Server):
-    """One or three nodes, with a game of eight shards and a leaderboard. `config` is TOML without `[cluster]`."""
+    """One or three nodes, with a game of eight shards. `config` is TOML without `[cluster]`.
+
+    The game has a leaderboard unless `leaderboard_mode` is None.
+    """
 
     driver = "galoo"
     # The nodes must not replace each other after a long pause.
@@ -179,7 +182,7 @@ class Galoo(Server):
         *,
         has_redis_port: bool = False,
         is_secure: bool = False,
-        leaderboard_mode: str = "best",
+        leaderboard_mode: str | None = "best",
     ) -> None:
         super().__init__(name, parent)
         self.tools = Tools(os.path.abspath(binary), None, None, None)
@@ -220,6 +223,7 @@ class Galoo(Server):
             self.children = [node.process for node in self.nodes if node.process]
         if is_new:
             self.command("game", "create", GAME, "--shards", "8", "--replicas", str(len(self.nodes)))
+        if is_new and self.leaderboard_mode:
             self.command(
                 "leaderboard", "create", GAME, "scores", "--cell", "stats:score", "--mode", self.leaderboard_mode
             )
@@ -310,13 +314,34 @@ class Postgres(Server):
         return f"{version}; acknowledges after fdatasync (synchronous_commit on); 320 MiB of shared buffers"
 
     def start(self) -> None:
+        self.start_instance("data", self.port)
+
+    def start_instance(self, data: str, port: int) -> None:
         settings = [f"-c{setting}" for setting in self.settings]
-        self.spawn([*self.as_user, f"{self.bin}/postgres", "-Ddata", f"-p{self.port}", *settings], "server.log")
-        is_ready = [f"{self.bin}/pg_isready", "-q", "-h127.0.0.1", f"-p{self.port}", "-Ubench"]
+        self.spawn([*self.as_user, f"{self.bin}/postgres", f"-D{data}", f"-p{port}", *settings], f"{data}.log")
+        is_ready = [f"{self.bin}/pg_isready", "-q", "-h127.0.0.1", f"-p{port}", "-Ubench"]
         self.await_start(lambda: subprocess.run(is_ready).returncode == 0)
 
+    def add_standbys(self, count: int) -> None:
+        """Starts streaming standbys. A commit then waits until one of them has synced it. `start` omits them."""
+        # A pause must not end the replication.
+        self.sql("alter system set wal_sender_timeout = 0", "alter system set wal_receiver_timeout = 0")
+        for index, port in enumerate(free_ports(count)):
+            # The copy needs no sync (-N), because a standby syncs its directory when it starts.
+            backup = [f"{self.bin}/pg_basebackup", f"-Dstandby{index}", "-RN", "-cfast", f"-d{self.addresses[0]}"]
+            subprocess.run([*self.as_user, *backup], check=True, cwd=self.directory)
+            self.start_instance(f"standby{index}", port)
+        self.sql("alter system set synchronous_standby_names = 'ANY 1 (*)'", "select pg_reload_conf()")
+        standbys = "select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
+        self.await_start(lambda: int(self.sql(standbys)) == count)
+
+    def sql(self, *statements: str) -> str:
+        """Runs statements in one session of psql, and returns their output."""
+        commands = (f"-c{statement}" for statement in statements)
+        return output_of(f"{self.bin}/psql", "-XAtq", "-vON_ERROR_STOP=1", *commands, self.addresses[0])
+
     def settle(self) -> None:
-        output_of(f"{self.bin}/psql", "-Xq", "-vON_ERROR_STOP=1", "-cvacuum analyze", "-ccheckpoint", self.addresses[0])
+        self.sql("vacuum analyze", "checkpoint")
 
 
 class Redis(Server):

@@ -1,12 +1,13 @@
 // Command loadgen sends the same workloads to Galoo, PostgreSQL, Redis, Cassandra and Kafka. The benchmarks `stores`,
-// `growth`, `timelines`, `sdks` and `soak` run it. Package workload describes the data and the mixes.
+// `growth`, `timelines`, `sdks`, `breadth` and `soak` run it. Package workload describes the data and the mixes.
 //
-// Usage: loadgen [flags] load|history|run|caller|export
+// Usage: loadgen [flags] load|history|run|caller|calls|export
 //
 //	load     creates the schema and writes the data set
 //	history  writes only the histories of the active players, in batches that mix players
 //	run      measures one workload and prints a JSON report; a wrong result makes it exit with 1
 //	caller   measures -workload once for each line of standard input, like the programs in ../callers
+//	calls    makes the calls that standard input describes; see package calls
 //	export   writes events as NDJSON to standard output
 package main
 
@@ -19,6 +20,7 @@ import (
 	"runtime/debug"
 	"strings"
 
+	"galoo.example/loadgen/calls"
 	"galoo.example/loadgen/drivers"
 	"galoo.example/loadgen/store"
 	"galoo.example/loadgen/workload"
@@ -51,7 +53,10 @@ func main() {
 
 func execute(ctx context.Context, command string) error {
 	if flag.NArg() != 1 {
-		return errors.New("usage: loadgen [flags] load|history|run|caller|export; -help lists the flags")
+		return errors.New("usage: loadgen [flags] load|history|run|caller|calls|export; -help lists the flags")
+	}
+	if command == "calls" {
+		return calls.Serve(ctx, os.Stdin, os.Stdout)
 	}
 	text, err := os.ReadFile(*payloads)
 	if err != nil {
@@ -74,7 +79,7 @@ func execute(ctx context.Context, command string) error {
 	case "export":
 		return dataset.Export(os.Stdout, *events, *fromMs, *toMs)
 	}
-	return fmt.Errorf("unknown command %q: use load, history, run, caller or export", command)
+	return fmt.Errorf("unknown command %q: use load, history, run, caller, calls or export", command)
 }
 
 func connect(ctx context.Context, clients int) (store.Store, error) {

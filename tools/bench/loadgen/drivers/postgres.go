@@ -23,6 +23,15 @@ create index on events (player, time_ms);
 type postgres struct{ pool *pgxpool.Pool }
 
 func openPostgres(ctx context.Context, url string, clients int) (store.Economy, error) {
+	pool, err := PostgresPool(ctx, url, clients)
+	if err != nil {
+		return nil, err
+	}
+	return postgres{pool}, nil
+}
+
+// PostgresPool returns a pool with one open connection per client.
+func PostgresPool(ctx context.Context, url string, clients int) (*pgxpool.Pool, error) {
 	config, err := pgxpool.ParseConfig(url)
 	if err != nil {
 		return nil, err
@@ -40,7 +49,7 @@ func openPostgres(ctx context.Context, url string, clients int) (store.Economy, 
 		}
 		defer connection.Release()
 	}
-	return postgres{pool}, nil
+	return pool, nil
 }
 
 func (p postgres) Close() { p.pool.Close() }

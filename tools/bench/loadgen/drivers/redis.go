@@ -21,13 +21,14 @@ return redis.call('HINCRBY', KEYS[2], 'gold', ARGV[1])
 // events are a sorted set by event time, because a stream rejects events that arrive out of order.
 type redisStore struct{ client *redis.Client }
 
-func newRedisClient(address string, clients int) *redis.Client {
+// RedisClient returns a client with one connection per caller, which does not retry.
+func RedisClient(address string, clients int) *redis.Client {
 	options := &redis.Options{Addr: address, PoolSize: clients, MaxRetries: -1, ReadTimeout: -1, ContextTimeoutEnabled: true}
 	return redis.NewClient(options)
 }
 
 func openRedis(address string, clients int) store.Economy {
-	return redisStore{newRedisClient(address, clients)}
+	return redisStore{RedisClient(address, clients)}
 }
 
 func (r redisStore) Close() { r.client.Close() }

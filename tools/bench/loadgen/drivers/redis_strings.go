@@ -14,7 +14,7 @@ import (
 type redisStrings struct{ client *redis.Client }
 
 func openRedisStrings(address string, clients int) store.Cells {
-	return redisStrings{newRedisClient(address, clients)}
+	return redisStrings{RedisClient(address, clients)}
 }
 
 // The prefix separates the strings from the hashes of redisStore.
