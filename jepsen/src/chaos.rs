@@ -144,7 +144,10 @@ impl<'a> Run<'a> {
         };
         // 0 selects the cluster's default.
         let replicas = if options.nodes == 5 { 5 } else { 0 };
-        target.client(0).await?.create_game(&target.game, SHARDS, replicas).await.context("cannot create the game")?;
+        // A transaction commits in one command within a Raft group, and in two phases across groups.
+        let groups = [SHARDS, 2, 1][(options.shared.seed % 3) as usize];
+        let client = target.client(0).await?;
+        client.create_game_in(groups, &target.game, SHARDS, replicas).await.context("cannot create the game")?;
         if let Some(nodes) = nodes.as_ref().filter(|_| options.zone_latency_ms > 0) {
             prefer_first_zone(nodes, &target.game).await?;
         }

@@ -189,6 +189,12 @@ pub trait Reader: Send + Sync {
         self.visit_cached(family, key, &mut |value| found = value.map(<[u8]>::to_vec)).then_some(found)
     }
 
+    /// Returns a number that is equal in two snapshots of an engine only if a keyspace has the same [column
+    /// catalog](crate::columns) in both. Returns `None` if the reader cannot tell.
+    fn columns_stamp(&self, _keyspace: Keyspace) -> Option<u64> {
+        None
+    }
+
     /// Returns the rows of `[range.start, range.end)`.
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>>;
 }

@@ -14,6 +14,7 @@ pub(crate) mod checksum;
 mod colocated;
 pub mod erasure;
 pub(crate) mod group;
+mod joint_commit;
 pub(crate) mod merge;
 mod overlay;
 pub mod recount;
@@ -336,6 +337,17 @@ impl Shard {
             self.pending_batch = Some(Box::new(ApplyBatch::first(self)?));
         }
         Ok(self.pending_batch.as_mut().expect("the apply batch was just created"))
+    }
+
+    /// Enters the entry at `index`, if the shard has not yet. Returns whether its changes must be written before
+    /// `item`.
+    fn enter_for(&mut self, index: u64, item: &ApplyItem<'_>) -> Result<bool> {
+        let bytes_max = self.staged_bytes_max;
+        let batch = self.pending_batch()?;
+        if batch.entered() != index {
+            batch.enter(index);
+        }
+        Ok(batch.needs_write_before(item, bytes_max))
     }
 
     /// Evaluates the next command of the entry that the apply batch has entered.

@@ -38,14 +38,15 @@ pub enum GameCommand {
         /// Replicas per shard: 1, 3 or 5 [default: 3, or 1 until the cluster has three nodes]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         replicas: u32,
-        /// Number of Raft groups; the shards of a group share a log, a leader and nodes [default: one per shard, at
-        /// most 64]
+        /// Number of Raft groups; the shards of a group share a log, a leader and nodes [default: nodes divided by
+        /// replicas; with --shards, one per shard, at most 64]
         #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
         groups: u32,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change a game's retention, replicas, protection or leader zone; expired events cannot be restored, and rollups keep their data
+    /// Change a game's retention, replicas, protection or leader zone; expired events cannot be restored, and rollups
+    /// keep their data
     #[command(after_help = "Example: galoo game alter sc2 --retention 90d --event-id-window 2h")]
     Alter {
         #[command(flatten)]

@@ -9,8 +9,8 @@
 //! 4. Shards without a replica in the zone that their game prefers for its leaders.
 //! 5. The sum of squares of each live node's share of all bytes and of all replicas.
 //!
-//! Leaderships are balanced in the same way: first off nodes with lost links, then off draining and slow nodes, into the
-//! preferred zone, off distant nodes, and then evenly by load and count. No step worsens a more important term, so
+//! Leaderships are balanced in the same way: first off nodes with lost links, then off draining and slow nodes, into
+//! the preferred zone, off distant nodes, and then evenly by load and count. No step worsens a more important term, so
 //! balancing terminates. [`Hysteresis`] prevents oscillation as loads change.
 //!
 //! A node that is down receives no replica and no leadership. While a shard has a replica on such a node, its other
@@ -27,6 +27,7 @@ use galoo_proto::{GameId, NodeId, ShardId};
 
 mod auto_split;
 mod forecast;
+mod group_split;
 mod merge;
 mod planner;
 mod slow;
@@ -36,6 +37,7 @@ mod tests;
 
 pub use auto_split::{ShardStats, split_point};
 pub use forecast::{DrainError, Forecast, drain, join};
+pub use group_split::{group_split, groups_to_fill};
 pub use merge::{Neighbour, merges};
 pub use slow::slow;
 

@@ -32,7 +32,9 @@ pub fn needs_log_write(writes: &[(GroupId, GroupWrite)]) -> bool {
 
 /// The largest entry that the Raft thread applies itself.
 const INLINE_BYTES_MAX: usize = 8 << 10;
-/// The most cells that such an entry names. Each may have to be read from the disk.
+/// The most players that such an entry changes: those of a trade.
+const INLINE_PLAYERS_MAX: usize = 2;
+/// The most cells that such an entry names for a player. Each may have to be read from the disk.
 const INLINE_CELLS_MAX: usize = 16;
 
 /// The work of a node besides the entries that have just been committed.
@@ -70,16 +72,19 @@ fn is_quick_write(command: &[u8]) -> bool {
             && preconditions.iter().all(|precondition| !precondition.family.is_empty())
             && !mutations.iter().any(scans)
     };
-    let is_quick = |part: Option<TransactionPart>| {
-        let part = part.unwrap_or_default();
-        part.alias_changes.is_empty()
-            && matches!(part.writes.as_slice(), [write] if names_few_cells(&write.preconditions, &write.mutations))
+    let is_quick = |parts: &[Option<TransactionPart>]| {
+        let writes = || parts.iter().flatten().flat_map(|part| &part.writes);
+        parts.iter().flatten().all(|part| part.alias_changes.is_empty())
+            && (1..=INLINE_PLAYERS_MAX).contains(&writes().count())
+            && writes().all(|write| names_few_cells(&write.preconditions, &write.mutations))
     };
     match Command::decode(command).ok().and_then(|command| command.body) {
         Some(Body::Append(_) | Body::AppendParts(_) | Body::AppendRecords(_)) => true,
         Some(Body::Mutate(mutate)) => names_few_cells(&mutate.preconditions, &mutate.mutations),
-        Some(Body::PrepareTransaction(prepare)) => is_quick(prepare.part),
-        Some(Body::CommitTransaction(commit)) => is_quick(commit.part),
+        Some(Body::PrepareTransaction(prepare)) => is_quick(&[prepare.part]),
+        Some(Body::CommitTransaction(commit)) => {
+            is_quick(&commit.colocated.into_iter().map(|other| other.part).chain([commit.part]).collect::<Vec<_>>())
+        }
         _ => false,
     }
 }
@@ -236,7 +241,7 @@ mod tests {
             let part = Some(TransactionPart { writes: vec![PlayerWrite::default(); writes], ..Default::default() });
             Body::CommitTransaction(CommitTransaction { part, ..Default::default() })
         };
-        for body in [mutate(), commit(1), Body::Append(Default::default()), Body::AppendRecords(Default::default())] {
+        for body in [mutate(), commit(2), Body::Append(Default::default()), Body::AppendRecords(Default::default())] {
             assert!(should_apply_inline(&[committed(2, body)], idle));
         }
 
@@ -247,7 +252,7 @@ mod tests {
             MutatePlayer { mutations: vec![Mutation::default(); INLINE_CELLS_MAX + 1], ..Default::default() },
             MutatePlayer { preconditions: vec![Precondition::default()], ..Default::default() },
         ];
-        let others = [commit(2), Body::Split(Default::default()), Body::ResolveTransaction(Default::default())];
+        let others = [commit(3), Body::Split(Default::default()), Body::ResolveTransaction(Default::default())];
         for body in slow.map(Body::Mutate).into_iter().chain(others) {
             assert!(!should_apply_inline(&[committed(2, body)], idle));
         }

@@ -1,13 +1,14 @@
-//! Transactions across shards: two-phase commit in which the last participant decides.
+//! Transactions across Raft groups: two-phase commit in which the last participant decides.
 //!
 //! ```text
-//! coordinator ── Prepare ──> other shards   evaluate, lock the players, store intents
-//!             ── Commit ───> home shard     evaluate, apply, store the record: the commit point
-//!             ── Resolve ──> other shards   apply or discard the intents, release the locks
+//! coordinator ── Prepare ──> shards of other groups   evaluate, lock the players, store intents
+//!             ── Commit ───> home shard's group       evaluate, apply, store the record: the commit point
+//!             ── Resolve ──> shards of other groups   apply or discard the intents, release the locks
 //! ```
 //!
-//! A transaction within one shard is a single `Commit`. The home shard never holds a lock, so a transaction whose home
-//! is a heavily used player does not delay the others. Commands are addressed by token, so they follow splits.
+//! A transaction within one group is a single `Commit`. The home shard's group never holds a lock, so a transaction
+//! whose home is a heavily used player does not delay the others. Commands are addressed by token, so they follow
+//! splits.
 //!
 //! The [`Coordinator`] keeps no durable state. If it fails, any node that meets its locks finishes the attempt with a
 //! [`Resolver`]. Both are pure state machines: they return [`Request`]s and take [`Response`]s, and the node or the
@@ -30,8 +31,9 @@ mod recovery;
 mod tests;
 
 use galoo_proto::{
-    ShardId,
+    ShardId, Token,
     command::{Outcome, command::Body, outcome, rejection::Reason},
+    shard_map::ShardRanges,
 };
 
 pub use self::{
@@ -41,6 +43,28 @@ pub use self::{
         ABANDONED_MS, LockWait, RECORD_RETENTION_MS, Resolver, collection, has_records, resolutions, unresolved,
     },
 };
+
+/// The shards of a game, and their Raft groups.
+#[derive(Clone, Copy, Debug)]
+pub struct Layout<'a> {
+    /// The shards, by token range.
+    pub shards: &'a ShardRanges,
+    /// The group of each shard, in the order of `shards`. If it is empty, each shard has its own commands.
+    pub groups: &'a [ShardId],
+}
+
+impl Layout<'_> {
+    /// Returns whether one command can commit the writes of two tokens.
+    pub fn commit_together(&self, left: Token, right: Token) -> bool {
+        let [left, right] = [left, right].map(|token| self.shards.position(token));
+        left == right || (!self.groups.is_empty() && self.groups[left] == self.groups[right])
+    }
+
+    /// Returns whether every transaction of the game is one command, which takes no locks.
+    pub fn is_one_group(&self) -> bool {
+        self.groups.first().is_some_and(|first| self.groups.iter().all(|group| group == first))
+    }
+}
 
 /// A command for a shard.
 #[derive(Clone, Debug, PartialEq)]

@@ -165,9 +165,12 @@ impl Config {
     }
 }
 
+/// The default number of apply threads on a node with fewer than 12 cores.
+pub(crate) const APPLY_THREADS_MIN: usize = 2;
+
 /// Returns the default number of apply threads. Apply takes about a quarter of the CPU time of a write.
 pub fn apply_threads_for(cores: usize) -> usize {
-    (cores / 4).clamp(2, 64)
+    (cores / 4).clamp(APPLY_THREADS_MIN, 64)
 }
 
 /// Memory limits per component, in bytes.

@@ -4,6 +4,7 @@
 //! treats as lost. The random faults, replica moves and merges affect that game like any other, and this module splits
 //! its shards. A run without a workload draws no random number here.
 
+use super::Bug;
 use galoo_cluster::{
     machine::Machine,
     router::{Game, Router},
@@ -220,7 +221,9 @@ impl World {
             run.refresh_router(&self.nodes);
             if run.router.game(GAME).is_none() {
                 let replicas = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
-                let create = CreateGame { name: GAME.to_owned(), shards: SHARDS, replicas, groups: 0 };
+                // Shards that share a group commit together. The planted bugs need several groups.
+                let groups = u32::from(self.bug == Bug::None && self.rng.one_in(3));
+                let create = CreateGame { name: GAME.to_owned(), shards: SHARDS, replicas, groups };
                 self.propose_to_meta(&meta_command::Body::CreateGame(create));
             }
         }

@@ -213,6 +213,10 @@ impl Reader for CachedSnapshot {
         self.snapshot.pin()
     }
 
+    fn columns_stamp(&self, keyspace: Keyspace) -> Option<u64> {
+        self.cache.columns_stamp(keyspace, self.at)
+    }
+
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.lookup().get(family, key)
     }

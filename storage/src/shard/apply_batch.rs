@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use galoo_proto::{
-    ChunkId, Hlc, Keyspace, RollupId, Seq, Token, TokenRange,
+    ChunkId, Hlc, Keyspace, RollupId, Seq, ShardId, Token, TokenRange,
     command::{EventsDropped, GcTimeMoved, Outcome, Sealed, Split, command::Body, outcome, rejection::Reason},
     index::IndexStates,
     record,
@@ -108,6 +108,18 @@ pub(crate) enum ApplyItem<'a> {
     Command(Option<Body>),
     /// This shard's part of an `AppendParts` command.
     Part(Append<'a>),
+}
+
+impl ApplyItem<'_> {
+    /// Returns the shards of a [joint commit](super::joint_commit) that is addressed to `to`, if the item is one.
+    pub(super) fn joint_shards(&self, to: ShardId) -> Option<Vec<ShardId>> {
+        match self {
+            Self::Command(Some(Body::CommitTransaction(commit))) if !commit.colocated.is_empty() => {
+                Some([to].into_iter().chain(commit.colocated.iter().map(|part| ShardId(part.shard))).collect())
+            }
+            Self::Command(_) | Self::Part(_) => None,
+        }
+    }
 }
 
 /// Consecutive events of one chunk, stored as one row.
@@ -394,6 +406,30 @@ impl ApplyBatch {
         self.batch.delete_range(family, range);
     }
 
+    /// Counts the next command of the current entry. Returns false if it already took effect before a crash.
+    pub(super) fn receive(&mut self) -> bool {
+        self.commands_received += 1;
+        self.commands_received > self.commands_to_skip
+    }
+
+    /// Returns the timestamp that the shard gives its next command.
+    ///
+    /// A leader assigns timestamps above everything in its log. If its clock went backwards, every replica raises the
+    /// timestamp in the same way.
+    pub(super) fn timestamp_of(&self, header: CommandHeader) -> Hlc {
+        header.hlc.max(Hlc(self.state.hlc.saturating_add(1)))
+    }
+
+    /// Adopts the timestamp and the format of the command that is evaluated next.
+    pub(super) fn begin_command(&mut self, header: CommandHeader) {
+        self.hlc = self.timestamp_of(header);
+        self.format = header.format;
+        self.state.version = self.state.version.max(self.format);
+        self.state.hlc = self.hlc.0;
+        self.has_commands = true;
+        self.sealed_job = None;
+    }
+
     /// Evaluates the next command of the current entry and returns its outcome.
     pub(super) fn apply_command(
         &mut self,
@@ -401,8 +437,7 @@ impl ApplyBatch {
         item: ApplyItem<'_>,
         invited: &JoiningShards,
     ) -> Result<Outcome> {
-        self.commands_received += 1;
-        if self.commands_received <= self.commands_to_skip {
+        if !self.receive() {
             return Ok(Outcome::default());
         }
 
@@ -416,15 +451,7 @@ impl ApplyBatch {
             }
         }
 
-        // A leader assigns timestamps above everything in its log. If its clock went backwards, every replica raises
-        // the timestamp in the same way.
-        self.hlc = header.hlc.max(Hlc(self.state.hlc + 1));
-        self.format = header.format;
-        self.state.version = self.state.version.max(self.format);
-        self.state.hlc = self.hlc.0;
-        self.has_commands = true;
-        self.sealed_job = None;
-
+        self.begin_command(header);
         let outcome = match item {
             ApplyItem::Part(append) => self.append(append)?,
             ApplyItem::Command(body) => self.run(body, invited)?,
@@ -456,7 +483,7 @@ impl ApplyBatch {
                 self.reroute(prepare.range).map_or_else(|| self.prepare_transaction(prepare), Ok)
             }
             Some(Body::CommitTransaction(commit)) => {
-                self.reroute(commit.range).map_or_else(|| self.commit_transaction(commit), Ok)
+                self.reroute(commit.range).map_or_else(|| self.commit_transaction(commit, &mut []), Ok)
             }
             Some(Body::ResolveTransaction(resolve)) => {
                 self.reroute(resolve.range).map_or_else(|| self.resolve_transaction(resolve), Ok)

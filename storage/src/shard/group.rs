@@ -19,7 +19,7 @@ use prost::Message;
 use super::{
     FORMAT_VERSION, Shard, addressee,
     apply_batch::{ApplyItem, CommandHeader},
-    wrong_shard,
+    joint_commit, wrong_shard,
 };
 use crate::{Error, Result, engine::WriteBatch, events::append::Append};
 
@@ -117,7 +117,7 @@ impl<S: Shards> Group<S> {
         Ok(Outcome { result: Some(outcome::Result::PartsAnswered(PartsAnswered { outcomes })) })
     }
 
-    /// Evaluates `item` on shard `to`, after writing the pending changes if the shard requires it.
+    /// Evaluates `item` on shard `to`, and on the other shards that it names.
     fn dispatch(
         &mut self,
         to: ShardId,
@@ -127,28 +127,33 @@ impl<S: Shards> Group<S> {
         batch: &mut WriteBatch,
     ) -> Result<Outcome> {
         let primary = self.primary;
-        let Some(shard) = self.shards.shard(to).filter(|shard| to == primary || shard.primary == Some(primary)) else {
-            return Ok(wrong_shard(format!("{to} is not in the group of {primary}")));
-        };
-        if to != primary {
-            self.touched.insert(to);
+        let joint = item.joint_shards(to);
+        let ids = joint.as_deref().unwrap_or(std::slice::from_ref(&to));
+        for id in ids {
+            if !self.shards.shard(*id).is_some_and(|shard| *id == primary || shard.primary == Some(primary)) {
+                return Ok(wrong_shard(format!("{id} is not in the group of {primary}")));
+            }
         }
 
-        let bytes_max = shard.staged_bytes_max;
-        let pending_batch = shard.pending_batch()?;
-        if pending_batch.entered() != index {
-            pending_batch.enter(index);
+        let mut needs_write = false;
+        for id in ids {
+            if *id != primary {
+                self.touched.insert(*id);
+            }
+            needs_write |= self.open(*id).enter_for(index, &item)?;
         }
-
-        if pending_batch.needs_write_before(&item, bytes_max) {
+        if needs_write {
             // Write all touched shards together, so that the primary's applied index is never ahead of theirs.
             self.finish_batches(Some(index), batch)?;
             // The caller confines a panic to this group, but a failed write has also lost the changes of the others.
             let write = AssertUnwindSafe(|| self.open(primary).engine.write(std::mem::take(batch)));
             catch_unwind(write).unwrap_or_else(|_| Err(Error::Engine("a write panicked".to_owned())))?;
-            return self.open(to).apply_command(header, item);
         }
-        shard.apply_command(header, item)
+
+        match joint {
+            Some(ids) => joint_commit::apply(&mut self.shards, &ids, header, item),
+            None => self.open(to).apply_command(header, item),
+        }
     }
 }
 

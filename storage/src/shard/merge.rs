@@ -114,7 +114,7 @@ impl Shard {
 }
 
 impl ApplyBatch {
-    pub(super) fn is_frozen(&self) -> bool {
+    pub(crate) fn is_frozen(&self) -> bool {
         merge_of(&self.state).frozen
     }
 

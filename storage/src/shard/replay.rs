@@ -32,11 +32,11 @@ use galoo_proto::{
 use prost::Message;
 
 use super::{
-    ColocatedShard, Shard, addressee,
+    ColocatedShard, Shard, Shards, addressee,
     apply_batch::{ApplyBatch, ApplyItem, CommandHeader},
     decoded,
     group::decode,
-    joiner, read_colocated, read_locks, read_state,
+    joiner, joint_commit, read_colocated, read_locks, read_state,
 };
 use crate::{
     Error, Result,
@@ -112,7 +112,13 @@ impl ApplyBatch {
             }
             _ => None,
         };
-        header.hlc.0.max(self.state.hlc.saturating_add(1)).max(raised_to.unwrap_or(0)) > cutoff.0
+        self.timestamp_of(header).0.max(raised_to.unwrap_or(0)) > cutoff.0
+    }
+}
+
+impl Shards for Replay {
+    fn shard(&mut self, id: ShardId) -> Option<&mut Shard> {
+        self.shards.get_mut(&id).map(|replayed| &mut replayed.shard)
     }
 }
 
@@ -239,6 +245,9 @@ impl Replay {
         header: CommandHeader,
         item: ApplyItem<'_>,
     ) -> Result<()> {
+        if let Some(ids) = item.joint_shards(to) {
+            return self.deliver_jointly(group, &ids, index, header, item);
+        }
         // The group rejected commands for other shards.
         let Some(replayed) = self.shards.get_mut(&to).filter(|replayed| replayed.group == group) else { return Ok(()) };
         let batch = replayed.shard.pending_batch()?;
@@ -251,6 +260,43 @@ impl Replay {
             self.erased_later.insert(forget.player_id);
         }
         Ok(())
+    }
+
+    /// Applies a joint commit on all its shards, or stops all of them.
+    fn deliver_jointly(
+        &mut self,
+        group: ShardId,
+        ids: &[ShardId],
+        index: u64,
+        header: CommandHeader,
+        item: ApplyItem<'_>,
+    ) -> Result<()> {
+        // The commit's timestamp is above that of each shard. A shard that is missing was split off after the cutoff.
+        let mut is_after = false;
+        for id in ids {
+            let Some(replayed) = self.shards.get_mut(id).filter(|replayed| !replayed.is_stopped) else {
+                is_after = true;
+                continue;
+            };
+            if replayed.group != group {
+                return Ok(());
+            }
+            let batch = replayed.shard.pending_batch()?;
+            is_after |= batch.timestamp_of(header) > self.cutoff;
+            is_after |= *id == ids[0] && batch.is_after(self.cutoff, header, &item);
+        }
+
+        for id in ids {
+            let Some(replayed) = self.shards.get_mut(id) else { continue };
+            replayed.is_stopped |= is_after;
+            if !is_after {
+                self.staged.0.insert(*id);
+                if replayed.shard.enter_for(index, &item)? {
+                    write(&mut replayed.shard, Some(index))?;
+                }
+            }
+        }
+        if is_after { Ok(()) } else { joint_commit::apply(self, ids, header, item).map(drop) }
     }
 
     /// Moves a frozen shard into `group`, as [`ApplyBatch::join`] does.
@@ -315,8 +361,8 @@ impl Replay {
         Ok(open)
     }
 
-    /// Completes a command of [`Self::end_logs`] with the decision up to the cutoff. Returns `None` if the home shard is
-    /// in another part.
+    /// Completes a command of [`Self::end_logs`] with the decision up to the cutoff. Returns `None` if the home shard
+    /// is in another part.
     ///
     /// Only the home shard's record decides. The logs end at different instants, so a participant's log can have the
     /// resolution of a commit that the home shard's log lacks.
@@ -462,12 +508,7 @@ impl Replay {
 
 /// Evaluates a command of the entry at `index`.
 fn take(shard: &mut Shard, index: u64, header: CommandHeader, item: ApplyItem<'_>) -> Result<Outcome> {
-    let bytes_max = shard.staged_bytes_max;
-    let batch = shard.pending_batch()?;
-    if batch.entered() != index {
-        batch.enter(index);
-    }
-    if batch.needs_write_before(&item, bytes_max) {
+    if shard.enter_for(index, &item)? {
         write(shard, Some(index))?;
     }
     shard.apply_command(header, item)

@@ -327,6 +327,11 @@ impl View {
         self.keyspace
     }
 
+    /// See [`Reader::columns_stamp`].
+    pub fn columns_stamp(&self) -> Option<u64> {
+        self.reader.columns_stamp(self.keyspace)
+    }
+
     pub(crate) fn reader(&self) -> &dyn Reader {
         self.reader.as_ref()
     }

@@ -15,8 +15,8 @@
 //! Since format 14, a float without a fraction has the kind [`WHOLE_FLOAT`], which does not widen a column of integers.
 //!
 //! A [recount](crate::shard::recount) **removes** a dead column by moving its row to the hash of its qualifier. It is
-//! then not listed, but a statement that names it still finds its family and its type. A family keeps a limited number of
-//! these rows.
+//! then not listed, but a statement that names it still finds its family and its type. A family keeps a limited number
+//! of these rows.
 //!
 //! Two sets of columns are **unattributed**, because the ids that wrote them are unknown: those from before shard
 //! format 12, which keep their former keys and have no HLC, and those of [`IdGroup::OVERFLOW`]. They belong to
@@ -187,6 +187,11 @@ pub(crate) fn resolved(kinds: Kinds) -> Kinds {
     let others = Kinds(kinds.0 & !WHOLE_FLOAT.0);
     let has_integers = Kinds::INT.within(others) || Kinds::WIDE_INT.within(others);
     if others == kinds || has_integers { others } else { others.with(Kinds::FLOAT) }
+}
+
+/// Returns whether a key of the meta column family may belong to the catalog.
+pub(crate) fn is_catalog_key(key: &[u8]) -> bool {
+    matches!(key.get(8), Some(&(key::QUALIFIER | key::COLUMNS)))
 }
 
 /// If `key` is that of a column in the meta column family, returns its start up to the qualifier. The unlisted

@@ -3,7 +3,7 @@
 //! - A *participant* evaluates its part, locks the players and stores their changes as *intents*. No other command
 //!   changes a locked player's state, so the intents can be applied later without any check.
 //! - The *home* shard evaluates its part and commits in one command, and stores a *record* of the commit. A transaction
-//!   within one shard needs nothing else.
+//!   within one Raft group needs nothing else, because that command also has the parts of the group's other shards.
 //! - An abort has no record. The home shard raises its *fence* instead, and never commits an attempt that started at or
 //!   before it.
 //!
@@ -23,6 +23,7 @@ use galoo_proto::{
     record::Intent,
 };
 use prost::Message;
+use smallvec::SmallVec;
 
 use super::{
     cells::{EvaluatedWrite, Evaluation, without_patched},
@@ -48,6 +49,14 @@ struct EvaluatedPart {
     writes: Vec<EvaluatedWrite>,
     results: Vec<PlayerResult>,
     sums: Sums,
+}
+
+/// The parts of a commit whose checks have passed.
+struct EvaluatedCommit {
+    /// The writes of each part.
+    writes: Vec<Vec<EvaluatedWrite>>,
+    /// The results of all players, including the prepared ones.
+    results: Vec<PlayerResult>,
 }
 
 /// Returns the rejection for a transaction whose computed values and changes of conserved sums have `bytes`, if that
@@ -114,12 +123,16 @@ impl ApplyBatch {
         Ok(Outcome { result: Some(outcome::Result::Prepared(prepared)) })
     }
 
-    /// Evaluates the home shard's part and, if all checks pass, commits the transaction.
-    pub(crate) fn commit_transaction(&mut self, commit: CommitTransaction) -> Result<Outcome> {
-        let CommitTransaction { id, part, prepared, source, sink, sources, sinks, .. } = commit;
+    /// Evaluates the parts of the home shard and of the `colocated` shards and, if all checks pass, commits the
+    /// transaction. The shards have the same timestamp.
+    pub(crate) fn commit_transaction(
+        &mut self,
+        commit: CommitTransaction,
+        colocated: &mut [Box<Self>],
+    ) -> Result<Outcome> {
+        let CommitTransaction { id, part, prepared, source, sink, sources, sinks, colocated: other_parts, .. } = commit;
         let marks = SumMarks { source, sink, sources, sinks };
         let id = id.unwrap_or_default();
-        let part = part.unwrap_or_default();
         let has_participants = !prepared.is_empty();
         let last_prepare = prepared.iter().map(|other| other.hlc).max().unwrap_or(0);
 
@@ -129,36 +142,114 @@ impl ApplyBatch {
             }
             // INV-T1: the commit timestamp is above every prepare.
             self.advance_to(Hlc(last_prepare + 1));
+            colocated.iter_mut().filter(|shard| !shard.is_frozen()).for_each(|shard| shard.advance_to(self.hlc));
+        }
+        for (shard, other) in colocated.iter().zip(&other_parts) {
+            // Conservation is checked across shards, so they must all have the same rules.
+            if shard.is_frozen() || shard.invariants.revision != self.invariants.revision {
+                return Ok(rejected(Reason::Reroute, 0, "a shard of the transaction is changing".to_owned()));
+            }
+            if let Some(outcome) = shard.reroute(other.range) {
+                return Ok(outcome);
+            }
         }
 
-        if let Some(outcome) = self.admit_part(&part)? {
-            return Ok(outcome);
+        let mut parts: SmallVec<(&mut Self, TransactionPart), 2> = SmallVec::new();
+        parts.push((self, part.unwrap_or_default()));
+        let other_parts = other_parts.into_iter().map(|other| other.part.unwrap_or_default());
+        parts.extend(colocated.iter_mut().map(|shard| &mut **shard).zip(other_parts));
+        // The result of an earlier request with the same key takes precedence over anything in another shard.
+        let keyed = parts.iter().position(|(_, part)| part.idempotency.is_some()).unwrap_or(0);
+        for index in [keyed].into_iter().chain((0..parts.len()).filter(|index| *index != keyed)) {
+            let (shard, part) = &mut parts[index];
+            if let Some(outcome) = shard.admit_part(part)? {
+                return Ok(outcome);
+            }
+            if let Some(outcome) = shard.repeat_of_producer(part.producer.as_ref())? {
+                return Ok(outcome);
+            }
         }
-        if let Some(outcome) = self.repeat_of_producer(part.producer.as_ref())? {
-            return Ok(outcome);
-        }
-        let EvaluatedPart { writes, mut results, mut sums } = match self.evaluate_part(&part)? {
+
+        let EvaluatedCommit { writes, mut results } = match Self::evaluate_parts(&mut parts, prepared, &marks)? {
             Ok(evaluated) => evaluated,
-            Err(rejection) => return self.reject(&part, rejection),
+            Err(rejection) => {
+                let (shard, part) = &mut parts[keyed];
+                return shard.reject(part, rejection);
+            }
         };
 
-        // The result limit and the conserved sums apply to the entire transaction, so add the participants' shares.
+        // All checks have passed, so the transaction commits.
+        let mut first_seq = None;
+        for ((shard, part), writes) in parts.iter_mut().zip(writes) {
+            first_seq.get_or_insert(shard.stage_part(part, writes)?);
+        }
+
+        let home = &mut *parts[0].0;
+        results.sort_by_key(|result| result.player);
+        assert!(home.hlc.0 > last_prepare, "INV-T1: commit at {} after a prepare at {last_prepare}", home.hlc.0);
+        let record = Committed { version: home.hlc.0, results, duplicate: false, first_seq: first_seq.unwrap_or(0) };
+        if has_participants {
+            // Recovery reads this record to resolve the participants' locks if the coordinator fails.
+            home.set(Family::Producers, key::transaction(home.keyspace, id), record.encode_to_vec());
+            let transactions = home.state.transactions.get_or_insert_default();
+            transactions.newest = transactions.newest.max(id.started);
+        }
+
+        let outcome = committed(record);
+        let (shard, part) = &mut parts[keyed];
+        shard.remember_outcome(part.idempotency, &outcome);
+        Ok(outcome)
+    }
+
+    /// Evaluates the parts of a commit, and checks the rules of the entire transaction.
+    fn evaluate_parts(
+        parts: &mut [(&mut Self, TransactionPart)],
+        prepared: Vec<Prepared>,
+        marks: &SumMarks,
+    ) -> Result<Result<EvaluatedCommit, Outcome>> {
+        let mut writes = Vec::with_capacity(parts.len());
+        let mut results = Vec::new();
+        let mut sums = Sums::default();
+        let mut needed = Vec::new();
+        for (shard, part) in parts.iter_mut() {
+            match shard.evaluate_part(part)? {
+                Ok(evaluated) if writes.is_empty() => {
+                    results = evaluated.results;
+                    sums = evaluated.sums;
+                    writes.push(evaluated.writes);
+                }
+                Ok(evaluated) => {
+                    results.extend(evaluated.results);
+                    sums.add(&evaluated.sums.into_changes());
+                    writes.push(evaluated.writes);
+                }
+                // The next attempt gets the claims of all parts.
+                Err(Outcome { result: Some(outcome::Result::ClaimsNeeded(more)) }) => needed.extend(more.claims),
+                Err(rejection) => return Ok(Err(rejection)),
+            }
+        }
+        if !needed.is_empty() {
+            return Ok(Err(claims_needed(needed, 0)));
+        }
+
         for other in prepared {
             sums.add(&other.changes);
             results.extend(other.results);
         }
         let too_large = check_result_bytes(results.iter().map(Message::encoded_len).sum());
-        if let Some(rejection) = too_large.or_else(|| self.check_sums(&sums, &marks)) {
-            return self.reject(&part, rejection);
-        }
+        Ok(too_large
+            .or_else(|| parts[0].0.check_sums(&sums, marks))
+            .map_or(Ok(EvaluatedCommit { writes, results }), Err))
+    }
 
-        // All checks have passed, so the transaction commits.
+    /// Stages the evaluated writes of a part that commits. Returns the sequence number of its first event, or 0.
+    fn stage_part(&mut self, part: &mut TransactionPart, writes: Vec<EvaluatedWrite>) -> Result<u64> {
         let has_events = part.writes.iter().any(|write| !write.events.is_empty());
         let first_seq = if has_events { self.state.last_seq + 1 } else { 0 };
         if has_events {
             self.learn_properties(&part.properties)?;
         }
-        let mut alias_changes = part.alias_changes.into_iter();
+        let mut alias_changes = std::mem::take(&mut part.alias_changes).into_iter();
         let mut producer = part.producer.as_ref();
         let mut previous = PreviousWrite::default();
         for (write, evaluated) in part.writes.iter().zip(writes) {
@@ -173,20 +264,7 @@ impl ApplyBatch {
             }
         }
         self.finish_job_rows(&part.writes)?;
-
-        results.sort_by_key(|result| result.player);
-        assert!(self.hlc.0 > last_prepare, "INV-T1: commit at {} after a prepare at {last_prepare}", self.hlc.0);
-        let record = Committed { version: self.hlc.0, results, duplicate: false, first_seq };
-        if has_participants {
-            // Recovery reads this record to resolve the participants' locks if the coordinator fails.
-            self.set(Family::Producers, key::transaction(self.keyspace, id), record.encode_to_vec());
-            let transactions = self.state.transactions.get_or_insert_default();
-            transactions.newest = transactions.newest.max(id.started);
-        }
-
-        let outcome = committed(record);
-        self.remember_outcome(part.idempotency, &outcome);
-        Ok(outcome)
+        Ok(first_seq)
     }
 
     /// Returns whether an attempt with the `prepared` participants can no longer commit.

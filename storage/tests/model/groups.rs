@@ -3,9 +3,11 @@
 //! This must hold whether a batch's parts arrive in one command or several, for any number of entries per write, and
 //! after a crash at any point (P3, exactly once; P5, replicas agree; INV-S2).
 
+use galoo_proto::command::rejection::Reason;
 use galoo_proto::{
     Token,
-    command::{AppendParts, Split, append_parts::Part},
+    command::{AppendParts, ColocatedPart, CommitTransaction, Idempotency, Split, TransactionPart, append_parts::Part},
+    value::PlayerWrite,
 };
 use galoo_storage::{
     engine::{Reader, WriteBatch},
@@ -235,6 +237,89 @@ proptest! {
             prop_assert!(again == first || *again == Outcome::default(), "{:?}, and first {:?}", again, first);
         }
         prop_assert_eq!(together.sums(), alone.sums());
+    }
+}
+
+/// Returns the player with the lowest number in a shard.
+fn player_of(shard: usize) -> String {
+    (0..).map(|n| format!("p{n}")).find(|id| locations()[shard].range.contains(Token::of(id))).expect("a ring")
+}
+
+/// Returns a joint commit that adds an amount to the player of each listed shard, unless one would have less than -9.
+/// The last shard stores the key.
+fn transfer(amounts: &[(usize, i64)], key: u8) -> (ShardId, Body) {
+    let part = |(number, &(shard, amount)): (u32, &(usize, i64))| {
+        let change = Some(Change::Increment(amount));
+        let gold =
+            Mutation { family: "s".into(), qualifier: "gold".into(), change, floor: Some(-9), ..Default::default() };
+        let writes = vec![PlayerWrite { player_id: player_of(shard), mutations: vec![gold], ..Default::default() }];
+        let idempotency = Idempotency { key_low: key.into(), ..Default::default() };
+        let idempotency = (number as usize + 1 == amounts.len()).then_some(idempotency);
+        let part = TransactionPart { writes, players: vec![number], idempotency, ..Default::default() };
+        let ColocatedShard { shard, range, .. } = locations()[shard];
+        ColocatedPart { shard: shard.0, range: Some(range.into()), part: Some(part) }
+    };
+    let mut colocated: Vec<_> = (0..).zip(amounts).map(part).collect();
+    let ColocatedPart { shard, range, part } = colocated.remove(0);
+    (ShardId(shard), Body::CommitTransaction(CommitTransaction { range, part, colocated, ..Default::default() }))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(tier::pick(32, 512)))]
+    #[test]
+    fn a_joint_commit_changes_all_its_shards_or_none(
+        log in prop::collection::vec(prop::collection::vec((0..SHARDS, 1..SHARDS, 1_i64..8, 0_u8..24), 0..4), 1..12),
+        per_write in 1usize..8,
+        bytes_max in prop_oneof![0usize..600, Just(STAGED_BYTES_MAX)],
+        flushed_at in 1usize..12,
+    ) {
+        let mut gold = [0; SHARDS];
+        let mut keys = HashMap::new();
+        let mut expected = Vec::new();
+        let mut entries: Vec<Entry> = Vec::new();
+        for entry in log {
+            entries.push(Vec::new());
+            for (from, distance, amount, key) in entry {
+                let to = (from + distance) % SHARDS;
+                entries.last_mut().unwrap().push(transfer(&[(from, -amount), (to, amount)], key));
+                expected.push(*keys.entry((to, key)).or_insert_with(|| {
+                    let commits = gold[from] - amount >= -9;
+                    if commits {
+                        gold[from] -= amount;
+                        gold[to] += amount;
+                    }
+                    commits
+                }));
+            }
+        }
+
+        let memory = MemoryEngine::default();
+        let node = Node::new(Arc::new(FlushingEngine { memory: memory.clone(), left: flushed_at.into() }));
+        let stored = || [0, 1, 2].map(|shard| {
+            let view = View::open(node.engine.snapshot(), locations()[shard].keyspace, node.files.clone()).unwrap();
+            let cells = view.map(|view| view.cells(&player_of(shard), &Selection::Cell("s", "gold").into()).unwrap());
+            cells.and_then(|mut cells| cells.pop()?.value?.as_integer()).unwrap_or(0)
+        });
+        let is_committed = |outcome: Outcome| matches!(outcome.result, Some(outcome::Result::Committed(_)));
+        let outcomes = node.apply_together(&entries, per_write, bytes_max);
+        prop_assert_eq!(outcomes.into_iter().map(is_committed).collect::<Vec<_>>(), expected);
+        prop_assert_eq!(stored(), gold);
+        let sums = node.sums();
+
+        memory.crash();
+        prop_assert_eq!(stored().iter().sum::<i64>(), 0, "a crash has split a transfer");
+        node.apply_together(&entries, 1 + per_write % 3, STAGED_BYTES_MAX);
+        prop_assert_eq!((stored(), node.sums()), (gold, sums));
+    }
+}
+
+#[test]
+fn a_split_of_any_shard_rejects_a_joint_commit() {
+    for split in [0, 1] {
+        let node = Node::new(Arc::new(MemoryEngine::default()));
+        let log = [commands(&Operation::Split(split)), vec![transfer(&[(0, -1), (1, 1)], 0)]];
+        let outcome = node.apply_together(&log, 1, STAGED_BYTES_MAX).pop().and_then(|outcome| outcome.result);
+        assert!(matches!(outcome, Some(outcome::Result::Rejected(rejection)) if rejection.reason() == Reason::Reroute));
     }
 }
 

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use galoo_proto::{ShardId, limits::GROUP_SHARDS_MAX};
+use galoo_proto::{ShardId, TokenRange, limits::GROUP_SHARDS_MAX};
 
 /// The highest combined load of two groups that are merged, in log entries per second.
-const LOAD_MAX: u64 = 10;
+pub(super) const LOAD_MAX: u64 = 10;
 
 /// One shard of a game, as input to [`merges`].
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,8 @@ pub struct Neighbour {
     pub shard: ShardId,
     /// The primary shard of its group.
     pub group: ShardId,
+    /// The shard's tokens.
+    pub range: TokenRange,
     /// The size of one replica.
     pub bytes: u64,
     /// Log entries per second.
@@ -65,6 +67,7 @@ mod tests {
         let neighbour = |(shard, (group, bytes, load, was_split_off)): (u64, &(u64, u64, u64, bool))| Neighbour {
             shard: ShardId(shard),
             group: ShardId(*group),
+            range: TokenRange::FULL,
             bytes: *bytes,
             load: *load,
             was_split_off: *was_split_off,
@@ -91,6 +94,7 @@ mod tests {
         let busy = |shard, is_busy| Neighbour {
             shard: ShardId(shard),
             group: ShardId(shard),
+            range: TokenRange::FULL,
             bytes: 0,
             load: 0,
             was_split_off: true,

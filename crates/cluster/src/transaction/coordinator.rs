@@ -3,8 +3,8 @@
 use galoo_proto::{
     Hlc, ShardId, Token, TokenRange,
     command::{
-        CommitTransaction, Committed, Lock, Outcome, PrepareTransaction, Prepared, RecordRejection, Rejection,
-        TransactionId, command::Body, outcome, rejection::Reason,
+        ColocatedPart, CommitTransaction, Committed, Lock, Outcome, PrepareTransaction, Prepared, RecordRejection,
+        Rejection, TransactionId, command::Body, outcome, rejection::Reason,
     },
     index::Claim,
     shard_map::ShardRanges,
@@ -13,7 +13,7 @@ use galoo_storage::shard::{check_claim_count, check_result_bytes};
 use prost::Message;
 
 use super::{
-    Plan, Request, Response, Step,
+    Layout, Plan, Request, Response, Step,
     recovery::{Resolution, recover_request},
 };
 
@@ -30,7 +30,7 @@ pub enum Verdict {
     Unknown,
 }
 
-/// The part of an attempt for a shard other than the home shard.
+/// The part of an attempt for a shard that prepares.
 #[derive(Debug)]
 struct Participant {
     shard: ShardId,
@@ -74,7 +74,8 @@ pub struct Coordinator {
     priority: u64,
     /// The highest fence that the home shard has reported.
     fence: u64,
-    home_shard: (ShardId, TokenRange),
+    /// The shards whose parts are in the commit: the home shard, and then the others of its Raft group.
+    committers: Vec<(ShardId, TokenRange)>,
     participants: Vec<Participant>,
     phase: Phase,
 }
@@ -84,8 +85,16 @@ impl Coordinator {
     pub fn new(plan: Plan, home: Token, nonce: u64) -> Self {
         assert!(plan.tokens().contains(&home), "the home token belongs to no player of the transaction");
         let home = plan.required_home().unwrap_or(home);
-        let (id, home_shard) = (TransactionId { started: 0, nonce, epoch: 0 }, (ShardId(0), TokenRange::FULL));
-        Self { plan, home, id, priority: 0, fence: 0, home_shard, participants: Vec::new(), phase: Phase::Begin }
+        Self {
+            plan,
+            home,
+            id: TransactionId { started: 0, nonce, epoch: 0 },
+            priority: 0,
+            fence: 0,
+            committers: Vec::new(),
+            participants: Vec::new(),
+            phase: Phase::Begin,
+        }
     }
 
     /// Returns the transaction.
@@ -100,17 +109,22 @@ impl Coordinator {
     pub fn early_verdict(&self) -> Option<&Verdict> {
         let Phase::Resolve(_, Sequel::Finish(verdict)) = &self.phase else { return None };
         let is_committed = matches!(verdict, Verdict::Committed(_));
-        (!is_committed || !self.plan.has_events_outside(self.home_shard.1)).then_some(verdict)
+        (!is_committed || !self.plan.has_events_of(|token| !self.is_in_commit(token))).then_some(verdict)
+    }
+
+    fn is_in_commit(&self, token: Token) -> bool {
+        self.committers.iter().any(|(_, range)| range.contains(token))
     }
 
     /// Takes the responses to the previous step, if it sent commands, and returns the next step.
     ///
     /// Once `is_expired`, the coordinator begins no attempt and waits for no lock, and finishes in a few steps.
-    pub fn step(&mut self, responses: &[Response], shards: &ShardRanges, now: Hlc, is_expired: bool) -> Step<Verdict> {
+    pub fn step(&mut self, responses: &[Response], layout: Layout<'_>, now: Hlc, is_expired: bool) -> Step<Verdict> {
+        let shards = layout.shards;
         let mut responses = responses;
         loop {
             let step = match (&mut self.phase, responses.first()) {
-                (Phase::Begin, _) => self.begin(shards, now, is_expired),
+                (Phase::Begin, _) => self.begin(layout, now, is_expired),
                 (Phase::Prepare, None) => self.send_prepares(),
                 (Phase::Prepare, Some(_)) => self.on_prepares(responses, is_expired),
                 (Phase::Commit, None) => Some(Step::Send(vec![self.commit_request()])),
@@ -138,7 +152,7 @@ impl Coordinator {
 
     // Each of the following methods returns the next step, or `None` if it has moved to a phase that provides it.
 
-    fn begin(&mut self, shards: &ShardRanges, now: Hlc, is_expired: bool) -> Option<Step<Verdict>> {
+    fn begin(&mut self, layout: Layout<'_>, now: Hlc, is_expired: bool) -> Option<Step<Verdict>> {
         if is_expired {
             return Some(Step::Done(Verdict::Failed));
         }
@@ -148,13 +162,21 @@ impl Coordinator {
         } else {
             self.id.epoch += 1;
         }
-        self.home_shard = shards.find(self.home);
-        let mut others: Vec<_> = self.plan.tokens().iter().map(|token| shards.find(*token)).collect();
+
+        let mut others: Vec<Token> = self.plan.tokens().to_vec();
         others.sort_unstable();
-        others.dedup();
-        others.retain(|other| *other != self.home_shard);
-        let participant = |(shard, range)| Participant { shard, range, prepared: None, may_hold_locks: false };
-        self.participants = others.into_iter().map(participant).collect();
+        others.dedup_by_key(|token| layout.shards.position(*token));
+        let home_shard = layout.shards.find(self.home);
+        self.committers = vec![home_shard];
+        self.participants.clear();
+        for token in others.into_iter().filter(|token| !home_shard.1.contains(*token)) {
+            let (shard, range) = layout.shards.find(token);
+            if layout.commit_together(self.home, token) {
+                self.committers.push((shard, range));
+            } else {
+                self.participants.push(Participant { shard, range, prepared: None, may_hold_locks: false });
+            }
+        }
         self.phase = Phase::Prepare;
         None
     }
@@ -240,12 +262,18 @@ impl Coordinator {
     }
 
     fn commit_request(&self) -> Request {
-        let (shard, range) = self.home_shard;
+        let (shard, range) = self.committers[0];
+        let colocated = |(shard, range): &(ShardId, TokenRange)| ColocatedPart {
+            shard: shard.0,
+            range: Some((*range).into()),
+            part: Some(self.plan.part(*range)),
+        };
         let commit = CommitTransaction {
             range: Some(range.into()),
             id: Some(self.id),
             part: Some(self.plan.part(range)),
             prepared: self.participants.iter().filter_map(|participant| participant.prepared.clone()).collect(),
+            colocated: self.committers[1..].iter().map(colocated).collect(),
             source: self.plan.source,
             sink: self.plan.sink,
             sources: self.plan.sources.clone(),
@@ -270,7 +298,7 @@ impl Coordinator {
                 self.abort(sequel)
             }
             Some(outcome::Result::Rejected(rejection)) => {
-                let is_recorded = self.home_shard.1.contains(self.plan.key_token());
+                let is_recorded = self.is_in_commit(self.plan.key_token());
                 self.abort(self.after_rejection(rejection.clone(), is_recorded))
             }
             Some(outcome::Result::Locked(lock)) => self.wait_or_die(*lock, is_expired),
@@ -279,7 +307,7 @@ impl Coordinator {
                 self.abort(Sequel::Retry(None))
             }
             _ if *response == Response::Failed => self.abort(Sequel::Finish(Verdict::Failed)),
-            // A transaction within one shard leaves no record to ask for.
+            // A transaction within one group leaves no record to ask for.
             _ if self.participants.is_empty() => Some(Step::Done(Verdict::Unknown)),
             _ => {
                 self.phase = Phase::Recover;

@@ -96,15 +96,19 @@ impl Plan {
         }
     }
 
-    /// Replaces the plan's key by one that belongs to the set of its players, in whatever order a request lists them.
-    ///
-    /// The players are numbered in the order of their ids, so that the same shard stores the key, and a stored outcome
-    /// fits every such request. The plan's previous key is still checked, because earlier releases stored it.
-    pub fn with_key_of_set(mut self, key: Idempotency) -> Self {
+    /// Numbers the players in the order of their ids. However a request lists them, the same shard then stores its key,
+    /// and a stored outcome fits it.
+    pub fn with_sorted_players(mut self) -> Self {
         self.positions = (0..).take(self.writes.len()).collect();
         self.positions.sort_unstable_by_key(|position| &self.writes[*position as usize].player_id);
-        self.former_idempotency = self.idempotency.replace(key);
         self
+    }
+
+    /// Replaces the plan's key by one that belongs to the [set](Self::with_sorted_players) of its players. The previous
+    /// key is still checked, because earlier releases stored it.
+    pub fn with_key_of_set(mut self, key: Idempotency) -> Self {
+        self.former_idempotency = self.idempotency.replace(key);
+        self.with_sorted_players()
     }
 
     /// Returns the plan as it was before [`Self::with_key_of_set`], or `None` without such a call.
@@ -217,10 +221,10 @@ impl Plan {
         }
     }
 
-    pub(super) fn has_events_outside(&self, range: TokenRange) -> bool {
+    pub(super) fn has_events_of(&self, is_selected: impl Fn(Token) -> bool) -> bool {
         // An alias change counts, because readers of events do not wait for locks either.
         let has_events = |write: &PlayerWrite| !write.events.is_empty() || !self.alias_changes.is_empty();
-        self.writes.iter().zip(&self.tokens).any(|(write, token)| !range.contains(*token) && has_events(write))
+        self.writes.iter().zip(&self.tokens).any(|(write, token)| has_events(write) && is_selected(*token))
     }
 
     /// Returns the writes of the players in `range`.

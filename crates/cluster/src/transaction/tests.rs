@@ -127,7 +127,7 @@ impl Game {
     }
 
     fn step(&self, coordinator: &mut Coordinator, responses: &[Response]) -> Step<Verdict> {
-        coordinator.step(responses, &self.map(), Hlc::from_millis(self.now_ms), false)
+        coordinator.step(responses, Layout { shards: &self.map(), groups: &[] }, Hlc::from_millis(self.now_ms), false)
     }
 
     /// Applies the first `rounds` rounds of commands, and returns the next round without applying it.

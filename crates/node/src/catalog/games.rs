@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{StreamExt, TryStreamExt};
+use galoo_cluster::balance::groups_to_fill;
 use galoo_cluster::{META_GROUP, meta::MetaState};
 use galoo_proto::{
     ClusterVersion, GameId, ShardId,
@@ -22,7 +23,7 @@ use super::replicas::check_replicas;
 use crate::{Catalog, NodeError, ObjectKind, node::DEADLINE};
 
 /// Default number of shards of a game.
-const DEFAULT_SHARDS: u32 = 8;
+pub(crate) const DEFAULT_SHARDS: u32 = 8;
 /// Maximum default number of Raft groups of a game. With more shards than this, shards share groups.
 const DEFAULT_GROUPS_MAX: u32 = 64;
 /// Maximum concurrent readiness probes to the leaders of a new game's groups.
@@ -53,7 +54,8 @@ impl Catalog {
         replicas: u32,
         groups: u32,
     ) -> Result<GameRecord, NodeError> {
-        let shards = if shards == 0 { DEFAULT_SHARDS } else { shards };
+        let has_default_shards = shards == 0;
+        let shards = if has_default_shards { DEFAULT_SHARDS } else { shards };
         if shards > GAME_SHARDS_MAX {
             let count = shards as usize;
             let max = GAME_SHARDS_MAX as usize;
@@ -64,7 +66,14 @@ impl Catalog {
         let grows = replicas == 0 && self.local.cluster_version() >= ClusterVersion::V5;
         let replicas = if replicas == 0 { self.default_replicas() } else { replicas };
         check_replicas(replicas)?;
-        let groups = if groups == 0 { shards.min(DEFAULT_GROUPS_MAX) } else { groups };
+        let groups = match groups {
+            // A transaction within one group is a single command, so a game starts with few. The balancer adds more.
+            0 if has_default_shards && self.local.cluster_version() >= ClusterVersion::V5 => {
+                groups_to_fill(self.active_nodes(), replicas as usize).min(shards as usize) as u32
+            }
+            0 => shards.min(DEFAULT_GROUPS_MAX),
+            groups => groups,
+        };
         let min = shards.div_ceil(GROUP_SHARDS_MAX);
         let max = shards;
         if !(min..=max).contains(&groups) {
@@ -152,7 +161,8 @@ impl Catalog {
         Ok((meta, id))
     }
 
-    /// Returns a game's event retention in milliseconds, and the time at which it starts. A retention of 0 means forever.
+    /// Returns a game's event retention in milliseconds, and the time at which it starts. A retention of 0 means
+    /// forever.
     pub fn events_retention_ms(&self, game: GameId) -> (u64, u64) {
         let meta = self.local.meta_watch().borrow();
         let record = meta.games().find(|record| record.id == game.0);

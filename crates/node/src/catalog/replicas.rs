@@ -30,9 +30,12 @@ pub(super) fn check_replicas(replicas: u32) -> Result<(), Invalid> {
 impl Catalog {
     /// Returns the number of replicas that a new game gets by default.
     pub(super) fn default_replicas(&self) -> u32 {
-        let meta = self.local.meta();
-        let unreachable = self.clock.unreachable_nodes();
-        if Candidates::new(&meta, &unreachable).active().len() >= REPLICAS_DEFAULT { 3 } else { 1 }
+        if self.active_nodes() >= REPLICAS_DEFAULT { 3 } else { 1 }
+    }
+
+    /// Returns the number of nodes that are not being drained.
+    pub(super) fn active_nodes(&self) -> usize {
+        Candidates::new(&self.local.meta(), &self.clock.unreachable_nodes()).active().len()
     }
 
     /// Waits until each node that has no connection to this one has connected or missed a probe.

@@ -3,8 +3,15 @@
 //! The caller reads a [`RowSnapshot`], and writes the result with a precondition on each row's
 //! [version](RowSnapshot::version). If the precondition fails, it starts again.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
+use galoo_cluster::snapshot_read::is_single_position;
 use galoo_proto::{Token, validate, value::Cell};
 use galoo_storage::{key::Selection, view::View};
 
@@ -18,13 +25,13 @@ const ROUNDS_MAX: usize = 4;
 pub enum RowConsistency {
     /// The rows may show different instants. This suffices if a write then checks the version of every row.
     PerRow,
-    /// All rows show one instant. Rows in several shards are read at least twice.
+    /// All rows show one instant. Rows in several Raft groups are read at least twice.
     Instant,
 }
 
 /// The state of the players that [`crate::Reads::read_rows`] was given. It pins storage, so drop it soon.
 #[derive(Clone)]
-pub struct RowSnapshot(Vec<View>);
+pub struct RowSnapshot(pub(crate) Vec<View>);
 
 /// A page of [`crate::Reads::scan_family`].
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -160,10 +167,19 @@ impl Reads {
         let tokens: Vec<Token> = players.iter().map(|player| Token::of(player)).collect();
         let mut previous = None;
         for _ in 0..ROUNDS_MAX {
-            let open = || async { Ok(self.open_views(game, Some(&tokens), &BTreeMap::new()).await?.views) };
+            let is_one_position = AtomicBool::new(false);
+            let open = || async {
+                let opened = self.open_views(game, Some(&tokens), &BTreeMap::new()).await?;
+                is_one_position.store(is_single_position(&opened.positions), Ordering::Relaxed);
+                Ok(opened.views)
+            };
             let views = self.after_first_locks(game, Some(&tokens), open).await?;
             let rows = RowSnapshot(self.at_common_read_time(views));
             if consistency == RowConsistency::PerRow || players.len() <= 1 {
+                return Ok(rows);
+            }
+            // Shards at one position of one log show one instant, so only a lock can split a transaction.
+            if is_one_position.into_inner() && rows.is_local() && !rows.0.iter().any(View::has_locks) {
                 return Ok(rows);
             }
             let changes = if rows.is_local() {

@@ -1,8 +1,11 @@
 //! `GetMany`: reads the same cells of many players at one instant.
 //!
-//! Each shard is read on a node that has it, and then read again. If none of the selected cells changed in between, the
-//! result was the state at the moment between the two rounds. Writes to other players therefore neither disturb the
-//! read nor wait for it. Only if the selected cells keep changing does it take a snapshot, like a SQL query.
+//! If this node has all their shards, it reads the cells once, from a [snapshot of the rows](crate::reads::rows).
+//!
+//! Otherwise each shard is read on a node that has it, and then read again. If none of the selected cells changed in
+//! between, the result was the state at the moment between the two rounds. Writes to other players therefore neither
+//! disturb the read nor wait for it. Only if the selected cells keep changing does it take a snapshot, like a SQL
+//! query.
 //!
 //! Each shard decides by its own time which cells have expired. A round therefore counts only if all its cells are
 //! still live at the latest of those times.
@@ -27,6 +30,7 @@ use crate::{
     Node, NodeError, blocking,
     reads::{
         cells::{read_cells, row_version},
+        rows::RowConsistency,
         views::{check_response_size, query},
     },
     transport::Peer,
@@ -86,10 +90,14 @@ async fn get_in_rounds(
         }
         return Ok(get_local(node, of_each.clone(), request.player_ids.clone()).await?);
     }
-    node.activity().count_operations(
-        &*node.dispatcher().game(&of_each.game).await?,
-        request.player_ids.iter().map(String::as_str),
-    );
+    let game = node.dispatcher().game(&of_each.game).await?;
+    let is_local = |player: &String| node.local().has_local_replica(game.shards.find(Token::of(player)).0);
+    if of_each.as_of == 0 && request.player_ids.iter().all(is_local) {
+        let rows = node.reads().read_rows(&of_each.game, &request.player_ids, RowConsistency::Instant).await?;
+        return Ok(client_response(read_views(rows.0, of_each.clone(), request.player_ids.clone()).await?.players));
+    }
+
+    node.activity().count_operations(&game, request.player_ids.iter().map(String::as_str));
     let is_closed = of_each.as_of != 0 && !node.clock().is_future(Hlc(of_each.as_of));
     let mut previous = None;
     for _ in 0..ROUNDS_MAX {

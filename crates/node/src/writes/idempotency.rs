@@ -1,5 +1,7 @@
 //! Hashes idempotency keys and the requests that they identify. Shards store the hashes, so they must not change.
 
+use std::borrow::Cow;
+
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use galoo_proto::{command::Idempotency, data::TransactRequest, limits::EVENT_TIME_UNSET, value::Event};
 use prost::Message;
@@ -52,14 +54,33 @@ pub(super) fn of_player_set(request: &TransactRequest) -> Option<Idempotency> {
         return None;
     }
 
-    let mut sorted = request.clone();
-    sorted.writes.sort_by(|left, right| left.player_id.cmp(&right.player_id));
-    sorted.sources.sort_unstable();
-    sorted.sinks.sort_unstable();
+    let sorted = sorted(request);
     let players = sorted.writes.chunk_by(|left, right| left.player_id == right.player_id);
     let scope: String =
         players.map(|writes| format!("\0{}:{}", writes[0].player_id.len(), writes[0].player_id)).collect();
     Some(hashed(&scope, &request.idempotency_key, xxh3_64(&sorted.encode_to_vec())))
+}
+
+/// Returns a request with its players and marks in a fixed order.
+fn sorted(request: &TransactRequest) -> Cow<'_, TransactRequest> {
+    let mut sorted = Cow::Borrowed(request);
+    if !(request.writes.is_sorted_by_key(|write| &write.player_id)
+        && request.sources.is_sorted()
+        && request.sinks.is_sorted())
+    {
+        let sorted = sorted.to_mut();
+        sorted.writes.sort_by(|left, right| left.player_id.cmp(&right.player_id));
+        sorted.sources.sort_unstable();
+        sorted.sinks.sort_unstable();
+    }
+    sorted
+}
+
+/// Hashes a numbered key, `galoo-slot:SLOT:N`. Returns `None` for any other key.
+pub(super) fn of_numbered(request: &TransactRequest) -> Option<Idempotency> {
+    let (slot, number) = request.idempotency_key.strip_prefix("galoo-slot:")?.split_once(':')?;
+    let sequence = number.parse().ok().filter(|number| *number > 0 && slot.len() == 32)?;
+    Some(Idempotency { sequence, ..hashed("\0slot", slot, xxh3_64(&sorted(request).encode_to_vec())) })
 }
 
 /// Identifies a request by its sender, which the request's key names, and its number. No player is part of the hash, so

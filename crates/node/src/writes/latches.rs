@@ -7,7 +7,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use galoo_proto::{GameId, Token, shard_map::ShardRanges};
+use galoo_cluster::transaction::Layout;
+use galoo_proto::{GameId, Token};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The permits of a latch. A shared holder takes one, and an exclusive holder takes all.
@@ -36,8 +37,8 @@ impl Latches {
     /// Acquires the latches of a transaction on `tokens`, and returns its home token: the one that most transactions
     /// use.
     ///
-    /// The home shard locks no players, so their latches are shared.
-    pub(crate) async fn acquire(&self, game: GameId, shards: &ShardRanges, tokens: &[Token]) -> (Token, LatchGuard) {
+    /// The home shard's group locks no players, so their latches are shared.
+    pub(crate) async fn acquire(&self, game: GameId, layout: Layout<'_>, tokens: &[Token]) -> (Token, LatchGuard) {
         let _span = crate::trace::Span::begin(crate::trace::Phase::Locks);
         let mut guard = LatchGuard { all: self.clone(), game, latches: Vec::new(), permits: Vec::new() };
         {
@@ -50,11 +51,10 @@ impl Latches {
         // The last maximum wins, so a tie selects the first player.
         let busiest = guard.latches.iter().rev().max_by_key(|(_, latch)| Arc::strong_count(latch));
         let home = busiest.map_or(Token(0), |(token, _)| *token);
-        let (_, home_range) = shards.find(home);
         guard.latches.sort_unstable_by_key(|(token, _)| *token);
         guard.latches.dedup_by_key(|(token, _)| *token);
         for (token, latch) in &guard.latches {
-            let permits = if home_range.contains(*token) { 1 } else { PERMITS };
+            let permits = if layout.commit_together(home, *token) { 1 } else { PERMITS };
             guard.permits.extend(latch.clone().acquire_many_owned(permits).await.ok());
         }
         (home, guard)
@@ -77,20 +77,21 @@ impl Drop for LatchGuard {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use galoo_proto::{ShardId, TokenRange};
+    use galoo_proto::{ShardId, TokenRange, shard_map::ShardRanges};
 
     use super::*;
 
     #[test]
     fn a_busy_player_becomes_the_shared_home_and_unused_latches_are_removed() {
         let shards = ShardRanges::new(TokenRange::cut(2).into_iter().zip([ShardId(2), ShardId(3)]).collect()).unwrap();
+        let layout = Layout { shards: &shards, groups: &[] };
         let latches = Latches::default();
         let game = GameId(1);
         let guild = Token(u64::MAX);
-        let (home, first) = latches.acquire(game, &shards, &[Token(1), guild]).now_or_never().expect("is free");
+        let (home, first) = latches.acquire(game, layout, &[Token(1), guild]).now_or_never().expect("is free");
         assert_eq!(home, Token(1));
         let players = [[Token(2), guild], [Token(3), guild]];
-        let mut joins = players.each_ref().map(|tokens| latches.acquire(game, &shards, tokens).boxed());
+        let mut joins = players.each_ref().map(|tokens| latches.acquire(game, layout, tokens).boxed());
         assert!(joins.iter_mut().all(|join| join.now_or_never().is_none()), "the first transaction locks the guild");
         drop(first);
         let joined = joins.map(|join| join.now_or_never().expect("shares the guild"));

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use galoo_cluster::{
     router::Game,
-    transaction::{ABANDONED_MS, Coordinator, Plan, Step, Verdict},
+    transaction::{ABANDONED_MS, Coordinator, Layout, Plan, Step, Verdict},
 };
 use galoo_proto::{
-    ClusterVersion, GameId, Hlc, ShardId,
+    ClusterVersion, GameId, Hlc, Token,
     command::{Mutated, Rejection, command::Body, outcome, rejection::Reason},
     data::{MutateRequest, TransactRequest, Transacted},
     validate::{self, Invalid},
@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     NodeError, ObjectKind, Writes,
+    cluster::replication::DriverError,
     node::{DEADLINE, RETRY_DELAY},
     reads::locks::{LockWaiter, still_locked},
 };
@@ -139,12 +140,19 @@ impl Writes {
         // The hash omits this field, so that a client of any release can resume an import.
         let is_maintenance = std::mem::take(&mut request.is_maintenance);
         // This comes before the events get default times, which differ between retries.
+        let version = self.local.cluster_version();
+        let numbered = idempotency::of_numbered(&request);
+        if numbered.is_some() && version < ClusterVersion::V5 {
+            // A client numbers its keys only after some node has reported the version, so this node is about to learn
+            // it.
+            let reason = DriverError::NotReady("a numbered key needs cluster version 5");
+            return Err(NodeError::Unavailable { shard: game.shards.at(0).0, reason });
+        }
         let key = match sequence {
             Some(sequence) => Some(idempotency::in_sequence(&request, sequence)),
-            None => idempotency::of_transaction(&request),
+            None => numbered.or_else(|| idempotency::of_transaction(&request)),
         };
-        let version = self.local.cluster_version();
-        let has_set_keys = sequence.is_none() && version >= ClusterVersion::V5;
+        let has_set_keys = sequence.is_none() && numbered.is_none() && version >= ClusterVersion::V5;
         let set_key = has_set_keys.then(|| idempotency::of_player_set(&request)).flatten();
         for write in &mut request.writes {
             check_json(&write.mutations)?;
@@ -178,6 +186,8 @@ impl Writes {
         let mut plan = Plan::new(request, properties, key).with_last_erasure(erased);
         if let Some(set_key) = set_key {
             plan = plan.with_key_of_set(set_key);
+        } else if numbered.is_some() {
+            plan = plan.with_sorted_players();
         }
         match refusal {
             Some(message) if key.is_none() => Err(Invalid::Rejected(message).into()),
@@ -240,44 +250,20 @@ impl Writes {
         event_count: u64,
         deadline: Instant,
     ) -> Completed {
-        // Transactions on the same players queue on this node instead of conflicting in the shards.
-        let latched = self.latches.acquire(GameId(game.record.id), &game.shards, plan.tokens());
-        let Ok((home, latches)) =
-            self.wait_unless_game_dropped(&game, tokio::time::timeout_at(deadline, latched)).await?
-        else {
-            return Err(still_locked(game.shards.find(plan.tokens()[0]).0));
-        };
+        let (reply, completed) = oneshot::channel();
+        let mut home = plan.tokens()[0];
+        if self.layout(&game).is_one_group() {
+            // It takes no locks, so it needs no latches and may end with the request.
+            let coordinator = Coordinator::new(plan, home, rand::random());
+            self.wait_unless_game_dropped(&game, self.run_coordinator(&game, coordinator, home, deadline, reply))
+                .await?;
+        } else {
+            home = Box::pin(self.start_with_latches(&game, plan, deadline, reply)).await?;
+        }
 
-        let (home_shard, _) = game.shards.find(home);
-        let writes = self.clone();
-        // A unique value adds participants to a transaction.
-        let may_claim = game.record.indexes.iter().flat_map(|declared| &declared.indexes).any(|index| index.unique);
-        let is_single_player = plan.tokens().len() == 1 && !may_claim;
-        let coordinator = Coordinator::new(plan, home, rand::random());
-        let ((reply, completed), routed) = (oneshot::channel(), game.clone());
-        let coordinating = Box::pin(async move {
-            let mut coordinating =
-                std::pin::pin!(writes.run_coordinator(&routed, coordinator, home_shard, deadline, reply));
-            // Once others may release this transaction's locks, it must not delay them with its latches either.
-            let is_slow = tokio::time::timeout(Duration::from_millis(ABANDONED_MS), &mut coordinating).await.is_err();
-            drop(latches);
-            if is_slow {
-                coordinating.await;
-            }
-        });
-
-        let completed = async {
-            if is_single_player {
-                // It takes no locks, so it may end with the request.
-                coordinating.await;
-            } else {
-                // The coordinator must release its locks even if the client leaves.
-                self.local.runtime().spawn(crate::trace::Trace::inherit(coordinating));
-            }
-            completed.await
-        };
         let completed = self.wait_unless_game_dropped(&game, completed).await?;
-        let completed: Completed = completed.unwrap_or(Err(NodeError::OutcomeUnknown { shard: home_shard }));
+        let completed: Completed =
+            completed.unwrap_or(Err(NodeError::OutcomeUnknown { shard: game.shards.find(home).0 }));
         let result = match &completed {
             Ok(Ok((transacted, _))) if transacted.duplicate => "duplicate",
             Ok(Ok(_)) => {
@@ -290,6 +276,54 @@ impl Writes {
         };
         metrics::counter!("galoo_transactions_total", "result" => result).increment(1);
         completed
+    }
+
+    /// Returns a game's shards, with the groups whose shards commit in one command.
+    fn layout<'g>(&self, game: &'g Game) -> Layout<'g> {
+        let has_joint_commits = self.local.cluster_version() >= ClusterVersion::V5;
+        Layout { shards: &game.shards, groups: if has_joint_commits { &game.groups } else { &[] } }
+    }
+
+    /// Starts a transaction that may meet locks, and returns its home token.
+    async fn start_with_latches(
+        self: &Arc<Self>,
+        game: &Arc<Game>,
+        plan: Plan,
+        deadline: Instant,
+        reply: oneshot::Sender<Completed>,
+    ) -> Result<Token, NodeError> {
+        // Transactions on the same players queue on this node instead of conflicting in the shards.
+        let layout = self.layout(game);
+        let latched = self.latches.acquire(GameId(game.record.id), layout, plan.tokens());
+        let Ok((home, latches)) =
+            self.wait_unless_game_dropped(game, tokio::time::timeout_at(deadline, latched)).await?
+        else {
+            return Err(still_locked(game.shards.find(plan.tokens()[0]).0));
+        };
+
+        // A unique value adds participants to a transaction.
+        let may_claim = game.record.indexes.iter().flat_map(|declared| &declared.indexes).any(|index| index.unique);
+        let may_lock = may_claim || !plan.tokens().iter().all(|token| layout.commit_together(home, *token));
+        let coordinator = Coordinator::new(plan, home, rand::random());
+        let writes = self.clone();
+        let routed = game.clone();
+        let coordinating = async move {
+            let mut coordinating = std::pin::pin!(writes.run_coordinator(&routed, coordinator, home, deadline, reply));
+            // Once others may release this transaction's locks, it must not delay them with its latches either.
+            let is_slow = tokio::time::timeout(Duration::from_millis(ABANDONED_MS), &mut coordinating).await.is_err();
+            drop(latches);
+            if is_slow {
+                coordinating.await;
+            }
+        };
+
+        if may_lock {
+            // The coordinator must release its locks even if the client leaves.
+            self.local.runtime().spawn(crate::trace::Trace::inherit(coordinating));
+        } else {
+            self.wait_unless_game_dropped(game, coordinating).await?;
+        }
+        Ok(home)
     }
 
     /// Waits for `future`, or fails once the game has been dropped, because its shards would never respond.
@@ -309,10 +343,11 @@ impl Writes {
         self: &Arc<Self>,
         game: &Arc<Game>,
         mut coordinator: Coordinator,
-        home: ShardId,
+        home: Token,
         deadline: Instant,
         reply: oneshot::Sender<Completed>,
     ) {
+        let (home, _) = game.shards.find(home);
         let mut game = game.clone();
         let mut reply = Some(reply);
         let mut responses = Vec::new();
@@ -321,7 +356,7 @@ impl Writes {
         loop {
             let step = coordinator.step(
                 &std::mem::take(&mut responses),
-                &game.shards,
+                self.layout(&game),
                 self.clock.now(),
                 Instant::now() >= deadline,
             );

@@ -1,6 +1,6 @@
 //! Drives the production [`Coordinator`] of one request, as the `node` crate does.
 
-use galoo_cluster::transaction::{Coordinator, Plan, Response, Step, Verdict};
+use galoo_cluster::transaction::{Coordinator, Layout, Plan, Response, Step, Verdict};
 use galoo_proto::{
     Token,
     command::{Outcome, TransactionId, command::Body, outcome},
@@ -16,6 +16,7 @@ use super::{
 pub(super) struct Coordination {
     coordinator: Coordinator,
     home: Token,
+    ignores_groups: bool,
     deadline: u64,
     batch: Batch,
     waiter: Waiter,
@@ -37,9 +38,11 @@ fn names_former_owner(response: &Response) -> bool {
 impl Coordination {
     pub(super) fn new(cx: &mut Context<'_>, plan: Plan) -> Self {
         let home = *cx.world.rng.of(plan.tokens());
+        let nonce = cx.world.rng.next();
         Self {
-            coordinator: Coordinator::new(plan, home, cx.world.rng.next()),
+            coordinator: Coordinator::new(plan, home, nonce),
             home,
+            ignores_groups: nonce.is_multiple_of(3),
             deadline: cx.world.now + DEADLINE_MS,
             batch: Batch::default(),
             waiter: Waiter::default(),
@@ -66,7 +69,10 @@ impl Coordination {
         let Some(responses) = self.batch.poll(cx) else { return false };
         self.takes_over |= responses.iter().any(names_former_owner);
 
-        let step = self.coordinator.step(&responses, &cx.game.shards, cx.clock(), now >= self.deadline);
+        // Some transactions ignore the groups, like those of the previous release.
+        let groups = if self.ignores_groups { &[][..] } else { &cx.game.groups };
+        let layout = Layout { shards: &cx.game.shards, groups };
+        let step = self.coordinator.step(&responses, layout, cx.clock(), now >= self.deadline);
         if self.verdict.is_none() {
             let verdict =
                 if let Step::Done(verdict) = &step { Some(verdict) } else { self.coordinator.early_verdict() };

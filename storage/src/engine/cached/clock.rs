@@ -59,7 +59,12 @@ impl<V> ClockCache<V> {
             self.slots.insert_unique(hash, Slot { hash, value, bytes, is_referenced: false }, |slot| slot.hash);
             self.queue.push_back(hash);
         }
+        self.limit_to(self.bytes_max);
+    }
 
+    /// Changes the size limit, and evicts down to it.
+    pub(super) fn limit_to(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.queue.pop_front()
         {

@@ -22,10 +22,12 @@ use std::{
 };
 
 use foldhash::quality::FixedState;
+use galoo_proto::Keyspace;
 use smallvec::SmallVec;
 
 use super::clock::ClockCache;
 use crate::{
+    columns,
     engine::{Change, Family, WriteBatch},
     key::{self, RowKind},
     leaderboard::layout,
@@ -47,7 +49,8 @@ const ROW_BYTES_MAX: usize = 16 << 10;
 /// The memory of an entry besides its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Each pool has half of the memory, so that reads of many players do not evict the rows that all requests need.
+/// The shared pool may use half of the memory, and the players get the rest. Reads of many players therefore do not
+/// evict the rows that all requests need.
 #[derive(Clone, Copy)]
 enum Pool {
     /// Cells, row headers and leaderboard entries.
@@ -90,8 +93,12 @@ fn is_in_one_keyspace(range: &Range<Vec<u8>>) -> bool {
 
 /// Returns the index of the [`Guard`] of a key's keyspace.
 fn guard_of(key: &[u8]) -> Option<usize> {
+    key::keyspace_of(key).map(guard_index)
+}
+
+fn guard_index(keyspace: Keyspace) -> usize {
     // Keyspace ids have a constant stride, which Fibonacci hashing spreads evenly.
-    Some((key::keyspace_of(key)?.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - GUARDS.ilog2())) as usize)
+    (keyspace.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - GUARDS.ilog2())) as usize
 }
 
 /// The writes to a keyspace.
@@ -150,6 +157,8 @@ pub(super) struct Row<'a> {
 pub(super) struct Write {
     began: Tick,
     guards: SmallVec<usize, 8>,
+    /// The guards of the column catalogs that the write may change.
+    catalogs: Vec<usize>,
     /// The stripe, hash and guard of each entry that the write has hidden.
     hidden: Vec<(usize, u64, usize)>,
     /// A range delete may remove a row that the same batch has put.
@@ -160,17 +169,25 @@ pub(super) struct RowCache {
     clock: AtomicU64,
     hasher: FixedState,
     stripes: Box<[Mutex<Stripe>]>,
+    /// The memory of a stripe of the shared pool and of the players' stripe with the same number.
+    pair_bytes_max: usize,
     guards: Box<[Guard]>,
+    /// Like `guards`, for only the writes to column catalogs.
+    catalogs: Box<[Guard]>,
 }
 
 impl RowCache {
     pub(super) fn new(bytes_max: usize, seed: u64) -> Self {
         let count = 2 * STRIPES;
+        let pair_bytes_max = bytes_max / STRIPES;
+        let limit_of = |stripe| if stripe < STRIPES { pair_bytes_max } else { pair_bytes_max / 2 };
         Self {
             clock: AtomicU64::new(0),
             hasher: FixedState::with_seed(seed),
-            stripes: (0..count).map(|_| Mutex::new(ClockCache::new(bytes_max / count))).collect(),
+            stripes: (0..count).map(|stripe| Mutex::new(ClockCache::new(limit_of(stripe)))).collect(),
+            pair_bytes_max,
             guards: (0..GUARDS).map(|_| Guard::default()).collect(),
+            catalogs: (0..GUARDS).map(|_| Guard::default()).collect(),
         }
     }
 
@@ -219,11 +236,11 @@ impl RowCache {
         // The check is made under the lock: a write that begins after it finds the entry, and hides it.
         let mut stripe = self.lock(row.stripe);
         if self.guards[row.guard].is_unchanged(at, 0) {
-            Self::store(&mut stripe, row, value, at);
+            self.store(&mut stripe, row, value, at);
         }
     }
 
-    fn store(stripe: &mut Stripe, row: &Row<'_>, value: Option<&[u8]>, since: Tick) {
+    fn store(&self, stripe: &mut Stripe, row: &Row<'_>, value: Option<&[u8]>, since: Tick) {
         let bytes = row.key.len() + value.map_or(0, <[u8]>::len);
         if bytes > ROW_BYTES_MAX.min(stripe.bytes_max() / 2) {
             if let Some(entry) = stripe.peek_mut(row.hash) {
@@ -238,12 +255,23 @@ impl RowCache {
             exists: value.is_some(),
             since,
         };
+        let bytes_before = stripe.bytes();
         stripe.put(row.hash, entry, (bytes + ENTRY_OVERHEAD_BYTES) as u32);
+        // No thread locks a shared stripe while it holds one of the players, so this cannot deadlock.
+        if let Some(players) = row.stripe.checked_sub(STRIPES).filter(|_| stripe.bytes() != bytes_before) {
+            self.lock(players).limit_to(self.pair_bytes_max - stripe.bytes());
+        }
     }
 
     /// Hides the entries that a batch changes. Call it before the batch is written.
     pub(super) fn begin_write(&self, batch: &WriteBatch) -> Write {
-        let mut write = Write { began: self.tick(), guards: SmallVec::new(), hidden: Vec::new(), deletes_range: false };
+        let mut write = Write {
+            began: self.tick(),
+            guards: SmallVec::new(),
+            catalogs: Vec::new(),
+            hidden: Vec::new(),
+            deletes_range: false,
+        };
         for change in batch.changes() {
             match change {
                 Change::Put(family, key, value) => self.hide(&mut write, *family, key, Some(value)),
@@ -253,6 +281,9 @@ impl RowCache {
                     let only = guard_of(&range.start).filter(|_| is_in_one_keyspace(range));
                     for guard in only.map_or(0..GUARDS, |guard| guard..guard + 1) {
                         self.enter(&mut write, guard);
+                        if *family == Family::Meta {
+                            self.enter_catalog(&mut write, guard);
+                        }
                         // This tick follows that of every fill that has passed the guard.
                         self.guards[guard].floor.fetch_max(self.tick(), SeqCst);
                     }
@@ -272,13 +303,30 @@ impl RowCache {
         }
     }
 
+    fn enter_catalog(&self, write: &mut Write, guard: usize) {
+        if write.catalogs.last() != Some(&guard) {
+            write.catalogs.push(guard);
+            self.catalogs[guard].writers.fetch_add(1, SeqCst);
+        }
+    }
+
+    /// Returns when a keyspace's column catalog last changed, if a state with the writes up to `at` has that catalog.
+    pub(super) fn columns_stamp(&self, keyspace: Keyspace, at: Tick) -> Option<Tick> {
+        let guard = &self.catalogs[guard_index(keyspace)];
+        // As in `is_unchanged`, this order cannot miss a write.
+        (guard.writers.load(SeqCst) == 0).then(|| guard.written.load(SeqCst)).filter(|written| *written <= at)
+    }
+
     /// Replaces a row's entry, if it has one, with a hidden entry of the new value.
     fn hide(&self, write: &mut Write, family: Family, key: &[u8], value: Option<&[u8]>) {
         let Some(row) = self.locate(family, key) else { return };
         self.enter(write, row.guard);
+        if family == Family::Meta && columns::is_catalog_key(key) {
+            self.enter_catalog(write, row.guard);
+        }
         let mut stripe = self.lock(row.stripe);
         if stripe.peek_mut(row.hash).is_some_and(|entry| entry.is_of(&row)) {
-            Self::store(&mut stripe, &row, value, HIDDEN | write.began);
+            self.store(&mut stripe, &row, value, HIDDEN | write.began);
             write.hidden.push((row.stripe, row.hash, row.guard));
         }
     }
@@ -295,9 +343,10 @@ impl RowCache {
             let is_known = succeeded && !write.deletes_range && self.guards[guard].is_unchanged(write.began, 1);
             entry.since = if is_known { ended } else { INVALID };
         }
-        for guard in write.guards {
-            self.guards[guard].written.fetch_max(ended, SeqCst);
-            self.guards[guard].writers.fetch_sub(1, SeqCst);
+        let catalogs = write.catalogs.into_iter().map(|guard| &self.catalogs[guard]);
+        for guard in write.guards.into_iter().map(|guard| &self.guards[guard]).chain(catalogs) {
+            guard.written.fetch_max(ended, SeqCst);
+            guard.writers.fetch_sub(1, SeqCst);
         }
     }
 }

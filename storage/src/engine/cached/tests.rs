@@ -65,6 +65,26 @@ proptest! {
 }
 
 #[test]
+fn the_stamp_of_a_column_catalog_changes_only_with_the_catalog() {
+    let (_, engine) = cached(1 << 20);
+    let keyspace = Keyspace(KEYSPACES[0]);
+    let write = |change: &dyn Fn(&mut WriteBatch)| {
+        let before = engine.snapshot();
+        let stamp = before.columns_stamp(keyspace);
+        let mut batch = WriteBatch::default();
+        change(&mut batch);
+        engine.write(batch).unwrap();
+        let is_kept = engine.snapshot().columns_stamp(keyspace) == stamp;
+        assert_eq!(before.columns_stamp(keyspace), stamp.filter(|_| is_kept), "an outdated snapshot has no stamp");
+        is_kept
+    };
+    assert!(write(&|batch| batch.put(Family::Meta, key::state(keyspace), vec![1])));
+    assert!(!write(&|batch| batch.put(Family::Meta, key::qualifier(keyspace, "f", "q"), vec![1])));
+    assert!(!write(&|batch| batch.delete(Family::Meta, key::qualifier(keyspace, "f", "q"))));
+    assert!(!write(&|batch| batch.delete_range(Family::Meta, key::column_groups(keyspace))));
+}
+
+#[test]
 fn a_row_stays_cached_across_writes_and_unrelated_range_deletes() {
     let (_, engine) = cached(1 << 20);
     let key = row(0);

@@ -65,7 +65,7 @@ pub(crate) fn preview_commits(view: &View, commits: Vec<CommitTransaction>) -> R
     batch.hlc = view.read_time();
     let preview = |commit: CommitTransaction| {
         batch.hlc.0 += 1;
-        batch.commit_transaction(commit)
+        batch.commit_transaction(commit, &mut [])
     };
     commits.into_iter().map(preview).collect()
 }

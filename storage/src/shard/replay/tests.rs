@@ -2,8 +2,8 @@
 
 use galoo_proto::{
     command::{
-        CommitTransaction, Committed, Freeze, Lock, MutatePlayer, PrepareTransaction, Prepared, Split, TransactionId,
-        TransactionPart,
+        ColocatedPart, CommitTransaction, Committed, Freeze, Lock, MutatePlayer, PrepareTransaction, Prepared, Split,
+        TransactionId, TransactionPart,
     },
     value::{Mutation, PlayerWrite, mutation::Change, value::Kind},
 };
@@ -118,6 +118,22 @@ fn a_merge_is_followed_whichever_side_stops_first() {
 
     let without_freeze = [&log(20, 20)[..1], &log(20, 20)[2..]].concat();
     assert!(replay(&[LOW, HIGH].map(|shard| (shard, half(shard))), &without_freeze, 50).is_err());
+}
+
+#[test]
+fn a_joint_commit_stops_all_its_shards_or_none() {
+    let colocated = vec![ColocatedPart { shard: HIGH.0, range: Some(half(HIGH).into()), part: part(HIGH, 7) }];
+    let commit =
+        CommitTransaction { range: Some(half(LOW).into()), part: part(LOW, -7), colocated, ..Default::default() };
+    // The clock of `HIGH` is ahead of the log, so the commit and the write after it have the timestamps 61 and 62.
+    let log = [
+        (HIGH, HIGH, 20, Body::Freeze(Freeze { merge: 9 })),
+        (LOW, LOW, 30, Body::Join(Join { shard: HIGH.0, merge: 9 })),
+        (LOW, HIGH, 60, earn(HIGH, 100)),
+        (LOW, LOW, 40, Body::CommitTransaction(commit)),
+        (LOW, LOW, 41, earn(LOW, 1)),
+    ];
+    assert_eq!([50, 60, 61, 62].map(|cutoff| halves(&log, cutoff)), [[0, 0], [0, 100], [-7, 107], [-6, 107]]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use galoo_proto::Keyspace;
 use crate::key::{self, Selection};
 
 /// A set of row ids, by the prefixes of [entities](galoo_proto::entity).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Ids {
     /// Players and entities.
     #[default]

@@ -11,11 +11,11 @@ use std::{
 
 use galoo_cluster::{
     META_GROUP,
-    balance::{self, Change, Hysteresis, Limits, Neighbour, Step, View, balance, merges},
-    meta::{MetaState, merging},
+    balance::{self, Change, Hysteresis, Limits, Neighbour, Step, View, balance, group_split, groups_to_fill, merges},
+    meta::{MetaState, merging, range},
 };
 use galoo_proto::{
-    NodeId, ShardId,
+    GameId, NodeId, ShardId, Token, TokenRange,
     admin::{
         NodeStatus, PlanDrainResponse, PlannedStep, ShardStatus, StatusResponse, TransferLeaderRequest,
         admin_client::AdminClient,
@@ -96,11 +96,10 @@ impl BalancerState {
 }
 
 impl BalancerState {
-    /// Returns the next merge as `(shard, into)`, if one is due.
-    fn merge(&mut self, status: &StatusResponse, node: &Components) -> Option<(ShardId, ShardId)> {
-        let state = node.local.meta();
+    /// Returns the shards of each game in token order, or no game while a merge is in progress.
+    fn games(&self, status: &StatusResponse, state: &MetaState) -> Vec<Vec<Neighbour>> {
         if state.shards().any(|shard| merging(shard).is_some()) {
-            return None;
+            return Vec::new();
         }
         let mut shards: Vec<_> = status.shards.iter().collect();
         shards.sort_by_key(|shard| (&shard.game, shard.start));
@@ -111,6 +110,7 @@ impl BalancerState {
             Neighbour {
                 shard: ShardId(shard.shard),
                 group: ShardId(shard.group),
+                range: record.map_or(TokenRange::FULL, range),
                 bytes: shard.bytes(),
                 load: self.loads.get(&shard.shard).map_or(0, |(_, load)| *load),
                 was_split_off: record.is_some_and(|record| record.parent != 0),
@@ -119,15 +119,29 @@ impl BalancerState {
             }
         };
         let games = shards.chunk_by(|left, right| left.game == right.game);
-        let games = games.map(|game| game.iter().map(neighbour).collect::<Vec<_>>());
+        games.map(|game| game.iter().map(neighbour).collect()).collect()
+    }
+
+    /// Returns the next merge as `(shard, into)`, if one is due.
+    fn merge(&mut self, games: &[Vec<Neighbour>], node: &Components) -> Option<(ShardId, ShardId)> {
         let bytes_max = node.local.config().split_bytes / MERGED_PART;
-        let found: Vec<_> = games.flat_map(|game| merges(&game, bytes_max)).collect();
+        let found: Vec<_> = games.iter().flat_map(|game| merges(game, bytes_max)).collect();
         let now = Instant::now();
         let before = std::mem::take(&mut self.cold);
         self.cold = found.iter().map(|pair| (*pair, before.get(pair).copied().unwrap_or(now))).collect();
         let is_due = |(_, since): &(&(ShardId, ShardId), &Instant)| now - **since >= node.local.config().merge_after;
         self.cold.iter().find(is_due).map(|(pair, _)| *pair)
     }
+}
+
+/// Returns the next split that lets a game use more of the cluster's nodes, if one is due.
+fn split(games: &[Vec<Neighbour>], state: &MetaState, small_bytes: u64) -> Option<(ShardId, Token)> {
+    let nodes = state.nodes().filter(|node| node.state() == NodeState::NodeActive).count();
+    games.iter().find_map(|shards| {
+        let game = state.game_with_id(GameId(state.shard(shards.first()?.shard)?.game))?;
+        let replicas = game.replicas.max(game.wanted_replicas) as usize;
+        group_split(shards, groups_to_fill(nodes, replicas), small_bytes)
+    })
 }
 
 /// Returns the pause after a poll that took `worked`.
@@ -174,10 +188,20 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         }
         let limits = Limits::for_split_bytes(node.local.config().split_bytes);
         let steps = balance(&view, &limits, &mut watch.hysteresis);
-        let merge = watch.merge(&status, &node).filter(|_| steps.is_empty());
+        let state = node.local.meta();
+        let games = watch.games(&status, &state);
+        let merge = watch.merge(&games, &node).filter(|_| steps.is_empty());
+        let small_bytes = node.local.config().split_bytes / MERGED_PART;
+        let split = split(&games, &state, small_bytes).filter(|_| steps.is_empty() && merge.is_none());
         worked += began.elapsed();
-        had_steps = !steps.is_empty();
+        had_steps = !steps.is_empty() || split.is_some();
 
+        if let Some((shard, start)) = split {
+            match node.placement.plan_split(shard, start).await {
+                Ok(_) => info!(%shard, "split planned, because the shard's Raft group is too large for the nodes"),
+                Err(failure) => warn!(%shard, %failure, "failed to plan a shard split"),
+            }
+        }
         if let Some((shard, into)) = merge {
             // If the merge is cancelled, it is retried only after another full idle period.
             watch.cold.remove(&(shard, into));

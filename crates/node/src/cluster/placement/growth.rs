@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::config::APPLY_THREADS_MIN;
 use galoo_cluster::balance::{ShardStats, split_point};
 use galoo_proto::{ShardId, Token, meta::ShardRecord};
 use tracing::{info, warn};
@@ -25,6 +26,8 @@ const UNFLUSHED_ONE_IN: u64 = 8;
 struct GrowthSample {
     at: Option<Instant>,
     writes: u64,
+    /// Writes per second since the check before.
+    rate: u64,
     /// Consecutive checks in which the write rate exceeded the threshold.
     busy: u32,
     /// The shard did not need a split.
@@ -58,7 +61,9 @@ impl Placement {
                 if !self.local.leads(id) {
                     continue;
                 }
-                match self.split_if_grown(shard, seen.entry(id).or_default()).await {
+                let in_group = |other: &ShardId| state.group_of(*other) == state.group_of(id);
+                let rates = seen.iter().filter(|(other, _)| in_group(other)).map(|(_, sample)| sample.rate).collect();
+                match self.split_if_grown(shard, seen.entry(id).or_default(), rates).await {
                     Ok(GrowthCheck::Nothing) => scheduler.postpone_until_change(id, Instant::now()),
                     Ok(GrowthCheck::Perhaps) => {}
                     Err(failure) => warn!(shard = %id, %failure, "automatic shard split failed; retrying"),
@@ -71,6 +76,7 @@ impl Placement {
         self: &Arc<Self>,
         shard: &ShardRecord,
         seen: &mut GrowthSample,
+        group_rates: Vec<u64>,
     ) -> Result<GrowthCheck, NodeError> {
         let id = ShardId(shard.id);
         let Some(OpenShard { range, recent, .. }) = self.local.lock_open().get(&id).cloned() else {
@@ -78,7 +84,12 @@ impl Placement {
         };
         let written = recent.writes().saturating_sub(seen.writes);
         let since = seen.at.replace(Instant::now()).map(|at| at.elapsed()).unwrap_or_default();
-        let writes = written / since.max(LOOK_EVERY).as_secs();
+        seen.rate = written / since.max(LOOK_EVERY).as_secs();
+        // A group has one apply thread. If it is busy and cores are left, its busier shards answer for all its writes.
+        let group_rate: u64 = group_rates.iter().sum();
+        let is_busier = seen.rate * group_rates.len() as u64 >= group_rate;
+        let has_cores = self.local.config().apply_threads > APPLY_THREADS_MIN;
+        let writes = if is_busier && has_cores { group_rate.max(seen.rate) } else { seen.rate };
         seen.writes = recent.writes();
         seen.busy = if writes > self.local.config().split_writes { seen.busy + 1 } else { 0 };
         if written == 0 && seen.fits {

@@ -53,6 +53,9 @@ impl GameLogs {
             }
             Body::CommitTransaction(commit) => {
                 if let Some(earliest) = commit.prepared.iter().map(|prepared| prepared.hlc).min() {
+                    for other in commit.colocated {
+                        self.attempt(commit.id, other.part);
+                    }
                     self.attempt(commit.id, commit.part).commit = Some((commit.prepared.len(), earliest));
                 }
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::catalog::games::DEFAULT_SHARDS;
 use galoo_cluster::META_GROUP;
 use galoo_proto::{
     NodeId, ShardId,
@@ -42,7 +43,7 @@ impl Catalog {
         if self.local.meta().game(SYSTEM_GAME).is_some_and(|game| game.events_retention_ms != 0) {
             return Ok(());
         }
-        match self.create_any_game(SYSTEM_GAME, 0, 0, 0).await {
+        match self.create_any_game(SYSTEM_GAME, DEFAULT_SHARDS, 0, 0).await {
             Ok(_) | Err(NodeError::Exists(ObjectKind::Game, _)) => {}
             Err(error) => return Err(error),
         }
