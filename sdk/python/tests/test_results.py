@@ -27,6 +27,15 @@ class Results(Case):
             self.assertEqual(repr((await self.do(tx.commit)).results), repr([[value]]))
             self.assertIn(f'"value":{wire}', server.seen[0].body.decode())
 
+    async def test_a_compact_row_has_the_same_cells(self):
+        state = '{"f":{"a":{"$bytes":"/w=="},"b":{"x":1}},"g":{"a":2}}'
+        server = self.serve('{"players":[{"player_id":"p","cells":[],"versions":"7,8@99,9","state":' + state + "}]}")
+        player = await self.do(self.connect(server).get, "p")
+        self.assertEqual(player.state, {"f": {"a": b"\xff", "b": {"x": 1}}, "g": {"a": 2}})
+        player.state["f"].clear()
+        expected = [("f", "a", b"\xff", 7, None), ("f", "b", {"x": 1}, 8, 99), ("g", "a", 2, 9, None)]
+        self.assertEqual(player.cells, [galoo.Cell(*cell) for cell in expected])
+
     async def test_values_are_checked_and_copied_when_they_are_added(self):
         server = self.serve(COMMITTED)
         tx = self.connect(server).transaction()

@@ -8,6 +8,7 @@ mod analysis;
 mod analytics;
 mod apply_failure;
 mod backup;
+mod calls;
 mod changes;
 mod clients;
 mod cluster;

@@ -34,7 +34,7 @@ const DISCARD_TIME_MAX: Duration = Duration::from_secs(2);
 /// The size of a [`Budget`]. It shrinks with the node's, so that waiting bodies leave room for processing them.
 const BUDGET_BYTES: usize = 256 << 20;
 /// A body up to this size needs no budget, so large bodies cannot starve small ones. The connection limit bounds these.
-const SMALL_BYTES_MAX: usize = 64 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// A body's part of its [`Budget`], and of the node's.
 type Reserved = (OwnedSemaphorePermit, MemoryCharge);

@@ -37,7 +37,14 @@ use metrics::{Counter, Histogram};
 use tokio::sync::watch;
 use tower::Service;
 
-use crate::{Context, PROTOCOL, body::compression, cors, error::ApiError, is_live_rollup, is_monitoring};
+use crate::{
+    Context, PROTOCOL,
+    body::compression,
+    calls::{self, CallStream},
+    cors,
+    error::ApiError,
+    is_live_rollup, is_monitoring,
+};
 
 /// The number of connections that get a large read buffer. Release 0.2.0 accepts as many, and their clients may rely on
 /// long headers.
@@ -46,6 +53,9 @@ const LARGE_BUFFERS_MAX: usize = 2_048;
 const LARGE_BUFFER_BYTES_MAX: usize = 408 << 10;
 /// The same for each further connection.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// A connection holds one receiver of the stop signal, and keeps another for a call stream.
+const RECEIVERS_PER_CONNECTION: usize = 2;
 
 /// Serves `routes` until `stopped` resolves and the requests in flight have ended.
 pub(super) async fn serve(
@@ -60,7 +70,7 @@ pub(super) async fn serve(
             socket = listener.accept() => socket,
             () = &mut stopped => break,
         };
-        let has_large_buffer = stop.receiver_count() < LARGE_BUFFERS_MAX;
+        let has_large_buffer = stop.receiver_count() / RECEIVERS_PER_CONNECTION < LARGE_BUFFERS_MAX;
         let head_bytes_max = if has_large_buffer { LARGE_BUFFER_BYTES_MAX } else { BUFFER_BYTES_MAX };
         tokio::spawn(serve_connection(routes.clone(), context.clone(), socket, head_bytes_max, stop.subscribe()));
     }
@@ -78,6 +88,8 @@ async fn serve_connection(
     mut stop: watch::Receiver<()>,
 ) {
     let client = Client::of(&socket);
+    // A call stream outlives this function, so it gets its own receiver.
+    let stream_stop = stop.clone();
     // The steps of all routes are plain calls, because the router would clone and box a layer for every request.
     let service = service_fn(move |request: Request<Incoming>| {
         let trace = Trace::of_caller(request.headers().get("traceparent").map(HeaderValue::as_bytes));
@@ -85,19 +97,28 @@ async fn serve_connection(
         request.extensions_mut().insert(ConnectInfo(client.clone()));
         let routes = routes.clone();
         let context = context.clone();
-        let connection = client.connection.clone();
+        let client = client.clone();
+        let is_handshake = !context.key_required && calls::game_of(request.uri().path()).is_some();
+        let stream_stop = is_handshake.then(|| stream_stop.clone());
         trace.scope(async move {
             // One read can fill hyper's buffer beyond its limit, which applies only to an incomplete head.
             if head_bytes(&request) > head_bytes_max {
                 return Ok((StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, [(CONNECTION, "close")]).into_response());
             }
-            let run = |request| account(&context, &connection, request, routes);
+            if let Some(stop) = stream_stop {
+                let stream = CallStream { context: context.clone(), routes, client, stop };
+                let started = Instant::now();
+                let response = Box::pin(stream.accept(request)).await.into_response();
+                record_request("http", "calls", response.status(), started.elapsed());
+                return Ok(with_challenges(&context, response));
+            }
+            let run = |request| account(&context, &client.connection, request, routes);
             Ok::<_, Infallible>(cors::apply(&context, request, run).await)
         })
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(head_bytes_max);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
     // An error only means that the client has gone or has sent no valid request.
     tokio::select! {
         _ = &mut connection => {}
@@ -131,7 +152,12 @@ impl Client {
 
 /// Counts the connection as busy from the start of an API request to the end of its response. Other requests only
 /// restart the connection's idle time, so a probe is never rejected.
-async fn account(context: &Context, connection: &Connection, request: Request, mut routes: Router) -> Response {
+pub(crate) async fn account(
+    context: &Context,
+    connection: &Connection,
+    request: Request,
+    mut routes: Router,
+) -> Response {
     let (path, started) = (request.uri().path(), Instant::now());
     if is_monitoring(path) {
         let is_call = is_live_rollup(path);
@@ -197,8 +223,9 @@ fn with_challenges(context: &Context, mut response: Response) -> Response {
 
 /// Returns the `route` label of a request, which is one of a fixed set.
 fn route_label(method: &Method, path: &str) -> &'static str {
-    let segments: Vec<&str> = path.splitn(8, '/').collect();
-    match segments[..] {
+    let mut segments = [""; 8];
+    let count = segments.iter_mut().zip(path.splitn(8, '/')).map(|(slot, segment)| *slot = segment).count();
+    match segments[..count] {
         ["", "v1", "games", _, "events"] if *method == Method::POST => "append",
         ["", "v1", "games", _, "events" | "scan"] | ["", "v1", "games", _, "players", _, "events"] => "scan",
         ["", "v1", "games", _, "events", "stream"] => "stream",

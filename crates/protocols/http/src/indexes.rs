@@ -27,7 +27,7 @@ use crate::{
     error::ApiError,
     json::{self, Json, List, Object},
     openapi::{Routes, foreign::IndexStatus},
-    state::CellJson,
+    state::{CellJson, Omit, StateJson, Versions},
     value::{self, Given},
 };
 
@@ -182,7 +182,11 @@ struct IndexEntry<'a> {
     player_id: &'a str,
     /// The matching cell, in an index on each cell of a family.
     qualifier: Option<&'a str>,
-    cells: Vec<CellJson<'a>>,
+    cells: &'a [CellJson<'a>],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<StateJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    versions: Option<Versions>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -224,10 +228,17 @@ async fn query_index(
     limit_rate(&context, &post.client, &game, 1)?;
     let query = parse_query(game, name, &post.body)?;
     let page = context.service.query_index(RequestContext::default(), query).await.map_err(ApiError::of_read)?;
-    let entries = page.entries.iter().map(|entry| IndexEntry {
-        player_id: &entry.player_id,
-        qualifier: Some(entry.qualifier.as_str()).filter(|qualifier| !qualifier.is_empty()),
-        cells: CellJson::all(&entry.cells),
+    let is_compact = Omit::parse(&post.headers)?.is_compact;
+    let cells: Vec<_> = page.entries.iter().map(|entry| CellJson::all(&entry.cells)).collect();
+    let entries = page.entries.iter().zip(&cells).map(|(entry, cells)| {
+        let versions = is_compact.then(|| Versions::of(cells)).flatten();
+        IndexEntry {
+            player_id: &entry.player_id,
+            qualifier: Some(entry.qualifier.as_str()).filter(|qualifier| !qualifier.is_empty()),
+            cells: if versions.is_some() { &[] } else { cells },
+            state: versions.is_some().then_some(StateJson(cells)),
+            versions,
+        }
     });
     body::respond(&context, json::encode(&IndexPage { entries: entries.collect(), cursor: page.cursor_text() }))
 }

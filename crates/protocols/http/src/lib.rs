@@ -7,6 +7,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `connections`, `cors` | connection limits and request metrics; cross-origin headers |
+//! | `calls` | many requests over one WebSocket |
 //! | `openapi` | the declaration of a route, and the document that describes all routes |
 //! | `access`, `admin`, `monitoring` | credentials, roles and origin checks; the table of operations; the metrics |
 //! | `player_tokens` | issuing and revoking player tokens; authenticating game clients |
@@ -41,6 +42,7 @@ mod admin;
 mod aliases;
 mod aws;
 mod body;
+mod calls;
 mod changes;
 mod connections;
 mod console;

@@ -8,7 +8,7 @@ use galoo_node::service::Route;
 
 use crate::Context;
 
-/// The route of a request's only player, if there is one to report.
+/// The route of a request's first player, if there is one to report.
 pub(crate) struct RouteHeader(Option<Route>);
 
 impl RouteHeader {

@@ -22,8 +22,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-pub(crate) use self::cells::CellJson;
-use self::{cells::Player, omit::Omit};
+use self::cells::Player;
+pub(crate) use self::{
+    cells::{CellJson, StateJson, Versions},
+    omit::Omit,
+};
 use crate::{
     Context,
     access::{Caller, Post, limit_player, limit_rate},
@@ -249,7 +252,7 @@ async fn commit(
     let (node, key) = (context.service.node()?, post.idempotency_key()?);
     let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
     let player = only_player(request.writes.iter().map(|write| write.player_id.as_str()));
-    let route = RouteHeader::of(context, &request.game, player);
+    let route = RouteHeader::of(context, &request.game, request.writes.first().map(|write| write.player_id.as_str()));
     check_token(context, &post.client, &request)?;
     limit_player(context, &post.client, &request.game, player)?;
     limit_rate(context, &post.client, &request.game, operations)?;

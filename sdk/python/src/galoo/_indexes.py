@@ -6,7 +6,7 @@ from typing import Any, TypedDict
 from ._errors import GalooError
 from ._models import IndexEntry, IndexPage
 from ._protocol import Endpoint, Operation, path_segment
-from ._state import row_of, set_field
+from ._state import COMPACT, row_of, set_field
 from ._values import Value, dumps, encode, loads, present, strings
 
 
@@ -55,7 +55,7 @@ class IndexQueries:
             request[bound] = encode(request[bound])
         if "families" in request:
             request["families"] = strings("families", request["families"])
-        return self._endpoint.send("POST", self._path, dumps(request), _page)
+        return self._endpoint.send("POST", self._path, dumps(request), _page, headers=COMPACT)
 
     def find(self, values: Sequence[Value], families: Iterable[str]) -> Operation[IndexEntry | None]:
         page = yield from self.query(values, {"limit": 1, "families": families})

@@ -116,13 +116,29 @@ class Cell:
     expires_ms: int | None
 
 
+def _cells_of(row: Any) -> list[Cell]:
+    """Returns the cells of a row in a response, which has either `cells`, or `state` and `versions`."""
+    if "versions" not in row:
+        return [
+            Cell(cell["family"], cell["qualifier"], cell["value"], int(cell["version"]), cell.get("expires_ms"))
+            for cell in row["cells"]
+        ]
+    cells = []
+    versions = iter(row["versions"].split(","))
+    for family, values in row["state"].items():
+        for qualifier, value in values.items():
+            version, _, expires_ms = next(versions).partition("@")
+            cells.append(Cell(family, qualifier, value, int(version), int(expires_ms) if expires_ms else None))
+    return cells
+
+
 class _LazyCells:
     """Builds a row's `cells` at their first use, because most callers read only `state`.
 
-    A row from a response has `_wire_cells`, whose values are decoded, and its slot `cells` is unset until then.
+    A row from a response has its JSON in `_wire`, whose values are decoded, and its slot `cells` is unset until then.
     """
 
-    __slots__ = ("_wire_cells",)
+    __slots__ = ("_wire",)
 
     # A type checker would accept any attribute of a class with this method.
     if not TYPE_CHECKING:
@@ -130,10 +146,7 @@ class _LazyCells:
         def __getattr__(self, name):
             if name != "cells":
                 raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self)
-            cells = [
-                Cell(cell["family"], cell["qualifier"], cell["value"], int(cell["version"]), cell.get("expires_ms"))
-                for cell in self._wire_cells
-            ]
+            cells = _cells_of(self._wire)
             object.__setattr__(self, "cells", cells)
             return cells
 

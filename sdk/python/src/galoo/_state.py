@@ -13,6 +13,9 @@ from ._writes import Writes
 
 # The client derives both parts from other data. An older server ignores the header and sends them.
 _OMIT = {"Galoo-Omit": "state, put-values"}
+# An older server ignores this header too, and sends `cells`.
+COMPACT = {"Galoo-Compact": "1"}
+_READ_HEADERS = _OMIT | COMPACT
 # A row's maximum number of cells, so that only its size ends a page.
 _PAGE_CELLS = 100_000
 _WIRE_NAMES = {"from_qualifier": "from", "to_qualifier": "to"}
@@ -53,26 +56,32 @@ def marks(source: bool, sink: bool, sources: Iterable[str], sinks: Iterable[str]
     return {"source": source, "sink": sink} | named
 
 
+def _state_of_wire(cells: Any) -> dict[str, dict[str, Any]]:
+    """Decodes the values of a response's cells in place, and returns the newest ones."""
+    state: dict[str, dict[str, Any]] = {}
+    for cell in cells:
+        if type(cell["value"]) is dict:
+            cell["value"] = decode(cell["value"])
+        state.setdefault(cell["family"], {}).setdefault(cell["qualifier"], cell["value"])
+    return state
+
+
 def row_of[T](kind: type[T], fields: Any) -> T:
     """Returns a player or an index entry with its `player_id`, `state` and `cells`. The caller sets other fields."""
-    state: dict[str, dict[str, Any]] = {}
-    values: dict[str, Any] = {}
-    family = None
-    cells = fields["cells"]
-    # This loop is most of the time of a large read. A family's cells are adjacent, and the newest version comes first.
-    for cell in cells:
-        if cell["family"] != family:
-            family = cell["family"]
-            values = state.setdefault(family, {})
-        value = cell["value"]
-        if type(value) is dict:
-            value = cell["value"] = decode(value)
-        values.setdefault(cell["qualifier"], value)
+    if "versions" in fields:
+        # The response keeps its own dictionaries, so that a change of `state` does not reach `cells`.
+        state = {}
+        for family, values in fields["state"].items():
+            if dict in map(type, values.values()):
+                values.update({name: decode(value) for name, value in values.items() if type(value) is dict})
+            state[family] = values.copy()
+    else:
+        state = _state_of_wire(fields["cells"])
 
     row = object.__new__(kind)
     set_field(row, "player_id", fields["player_id"])
     set_field(row, "state", state)
-    set_field(row, "_wire_cells", cells)
+    set_field(row, "_wire", fields)
     return row
 
 
@@ -129,7 +138,8 @@ def read(endpoint: Endpoint, player_ids: Iterable[str], options: Mapping[str, ob
         if value is not None and value is not False:
             request[_WIRE_NAMES.get(name, name)] = value
     player_id = ids[0] if len(ids) == 1 else only_player(ids)
-    return (yield from endpoint.send("POST", "/read", dumps(request), _players, headers=_OMIT, player_id=player_id))
+    body = dumps(request)
+    return (yield from endpoint.send("POST", "/read", body, _players, headers=_READ_HEADERS, player_id=player_id))
 
 
 def _read_in_pages(endpoint: Endpoint, player_id: str, selection: Mapping[str, object]) -> Operation[Player | None]:

@@ -1,0 +1,173 @@
+"""The call stream, numbered keys and transactions within a Raft group. Usage: run.py GALOO SCENARIO..."""
+
+import contextlib
+import json
+import struct
+
+from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.sync.client import connect
+
+from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
+from galoo_nodes.http_api import Api, mutations
+
+SLOT = "galoo-slot:" + "0123456789abcdef" * 2
+
+
+def open_stream(node, key=None, **options):
+    headers = {"Authorization": f"Bearer {key}"} if key else {}
+    options = {"subprotocols": ["galoo.calls.1"], "additional_headers": headers} | options
+    return connect(f"ws://{node.address('http')}/v1/games/g/calls", proxy=None, max_size=None, **options)
+
+
+def frame(number, head, body=None):
+    body = b"" if body is None else json.dumps(body).encode()
+    return struct.pack(">IHI", number, len(head), len(body)) + head.encode() + body
+
+
+def exchange(stream, *calls):
+    """Sends calls in one message, and returns the status and the JSON of each."""
+    stream.send(b"".join(frame(number, *call) for number, call in enumerate(calls)))
+    replies = {}
+    while len(replies) < len(calls):
+        message = stream.recv(60)
+        while message:
+            number, status, head_bytes, body_bytes = struct.unpack(">IHHI", message[:12])
+            end = 12 + head_bytes + body_bytes
+            replies[number] = status, json.loads(message[12 + head_bytes : end])
+            message = message[end:]
+    return [replies[number] for number in range(len(calls))]
+
+
+def payment(*amounts):
+    writes = [{"player_id": player, "mutations": mutations("increment", {"w:gold": n})} for player, n in amounts]
+    return {"writes": writes}
+
+
+def gold(api, player):
+    return api.call("GET", f"players/{player}")["state"].get("w", {}).get("gold")
+
+
+@contextlib.contextmanager
+def one_node(binary):
+    with running(binary, 1) as cluster:
+        cluster.cli("game", "create", "g")
+        yield cluster, Api(cluster.nodes[0])
+
+
+def calls(binary):
+    """A call gets the response of the same HTTP request."""
+    with one_node(binary) as (cluster, api), open_stream(api.node) as stream:
+        stream.ping().wait(30)
+        # These are more calls than may run at once.
+        trades = [("POST /transactions", payment(("bank", -1), (f"p{n % 7}", 1))) for n in range(700)]
+        expect_equal({status for status, _ in exchange(stream, *trades)}, {200}, "the statuses")
+        expect_equal([gold(api, "bank"), gold(api, "p3")], [-700, 100], "the balances")
+
+        saves = mutations("put", {f"s:{n}": "é" * 20_000 for n in range(9)})
+        api.call("POST", "players/big/mutate", {"mutations": saves})
+        paths = ["players/big", "players/p1?family=w", "players/p1?unknown=1", "nothing"]
+        for path, reply in zip(paths, exchange(stream, *[(f"GET /{path}",) for path in paths]), strict=True):
+            response = api.send("GET", path)
+            expect_equal(reply, (response.status_code, response.json()), path)
+        refused = exchange(stream, ("GET /events/stream",), ("GET /players/p1\nhost: a.example",), ("nonsense",))
+        expect_equal([status for status, _ in refused], [400] * 3, "the invalid calls")
+
+        for message in (b"\0\0\0", "text", frame(1, "POST /read", "x" * 70_000)):
+            with open_stream(api.node) as broken, contextlib.suppress(ConnectionClosed):
+                broken.send(message)
+                expect(False, f"the stream answered {message[:20]!r} with {broken.recv(30)}")
+
+        # An open stream does not keep a node from stopping.
+        expect_equal(cluster.stop(api.node), 0, "the exit code")
+        cluster.restart(api.node)
+
+
+def access(binary):
+    """Each call is authorized, and a web page gets no stream."""
+    with one_node(binary) as (cluster, api):
+        for options, status in [
+            ({"origin": "https://a.example"}, 403),
+            ({"key": "galoo_unknown"}, 403),
+            ({"subprotocols": ["other"]}, 400),
+        ]:
+            try:
+                open_stream(api.node, **options).close()
+                expect(False, f"a stream was opened with {options}")
+            except InvalidStatus as error:
+                expect_equal(error.response.status_code, status, f"the handshake with {options}")
+
+        cluster.cli("game", "create", "other")
+        key = cluster.cli("key", "create", "g", "--scope", "backend")
+        foreign = cluster.cli("key", "create", "other", "--scope", "backend")["key"]
+        read = ("GET /players/ann",)
+        with open_stream(api.node, key["key"]) as stream:
+            replies = exchange(stream, read, (f"{read[0]}\nauthorization: Bearer {foreign}",))
+            expect_equal([status for status, _ in replies], [200, 403], "reads with both keys")
+            cluster.cli("key", "revoke", "g", key["id"])
+            wait_until(lambda: exchange(stream, read)[0][0] == 403, "the revocation to reach the open stream")
+
+
+def compact_rows(binary):
+    with one_node(binary) as (_, api):
+        expiring = {"op": "put", "family": "b", "qualifier": "q", "value": None, "expires_at_ms": 4_000_000_000_000}
+        body = {"mutations": [*mutations("put", {"a:q": {"x": 1}}), expiring]}
+        version = api.call("POST", "players/ann/mutate", body)["version"]
+        row = api.call("GET", "players/ann", headers={"Galoo-Compact": "1", "Galoo-Omit": "state"})
+        expected = [{"a": {"q": {"x": 1}}, "b": {"q": None}}, [], f"{version},{version}@4000000000000"]
+        expect_equal([row["state"], row["cells"], row["versions"]], expected, "the row")
+
+
+def numbered_keys(binary):
+    with one_node(binary) as (cluster, api):
+
+        def pay(number, *amounts):
+            return api.send("POST", "transactions", payment(*amounts), {"Idempotency-Key": f"{SLOT}:{number}"})
+
+        expect_equal(pay(3, ("ann", -5), ("bob", 5)).json()["duplicate"], False, "the first attempt")
+        cluster.split(*cluster.shards("g")[:2])
+        expect_equal(pay(3, ("bob", 5), ("ann", -5)).json()["duplicate"], True, "a retry in another order")
+        expect_equal(pay(3, ("ann", -6), ("bob", 6)).status_code, 422, "another write with that key")
+        expect_equal(pay(4, ("ann", -5), ("bob", 5)).json()["duplicate"], False, "the next write")
+        expect_equal(pay(3, ("ann", -5), ("bob", 5)).status_code, 422, "a late copy of the first")
+        expect_equal([gold(api, "ann"), gold(api, "bob")], [-10, 10], "the balances")
+
+
+def groups(binary):
+    """A game starts in one Raft group, where a transaction takes no locks, and spreads when a node joins."""
+    with running(binary, 1, config="") as cluster:
+        cluster.cli("game", "create", "g", "--replicas", "1")
+        api = Api(cluster.nodes[0])
+
+        def group_count():
+            return len({shard["group"] for shard in cluster.shards("g")})
+
+        def pay_all():
+            api.call("POST", "transactions", payment(*[(f"p{n}", 1) for n in range(30)]))
+
+        def log_index():
+            return max(shard["applied"] for shard in cluster.shards("g"))
+
+        expect_equal(group_count(), 1, "the groups of a new game")
+        before = log_index()
+        for _ in range(40):
+            pay_all()
+        expect(log_index() - before < 80, "a transaction took several log entries")
+
+        cluster.nodes.append(cluster.new_node())
+        cluster.restart(cluster.nodes[1])
+        rounds = 40
+
+        def has_spread():
+            # The balancer leaves a small game whole unless it is in use.
+            nonlocal rounds
+            rounds += 50
+            for _ in range(50):
+                pay_all()
+            return group_count() > 1
+
+        wait_until(has_spread, "a split after a node has joined")
+        expect_equal(api.sql("SELECT count(*), min(gold), max(gold) FROM players"), [[30, rounds, rounds]], "the gold")
+
+
+if __name__ == "__main__":
+    run_scenarios(calls, access, compact_rows, numbered_keys, groups)

@@ -1,0 +1,32 @@
+//! Tests of the call stream, numbered keys and transactions within a Raft group. The script starts its own nodes.
+
+use crate::scripts::run_script;
+
+fn run(scenario: &str) {
+    run_script("calls/run.py", "import httpx, websockets", &[scenario]);
+}
+
+#[test]
+fn a_call_in_a_stream_gets_the_response_of_its_request() {
+    run("calls");
+}
+
+#[test]
+fn each_call_in_a_stream_is_authorized() {
+    run("access");
+}
+
+#[test]
+fn a_compact_row_lists_its_versions_beside_its_state() {
+    run("compact_rows");
+}
+
+#[test]
+fn a_numbered_key_takes_effect_once() {
+    run("numbered_keys");
+}
+
+#[test]
+fn a_game_starts_in_one_group_and_spreads_when_a_node_joins() {
+    run("groups");
+}
