@@ -221,7 +221,7 @@ suite-releases: prepare-releases
 	tools/release/build $(PREVIOUS_RELEASE)
 	$(call run_full_tier,$(FILTER_releases))
 
-# OPTIONS="--quick" passes options to stores, growth, timelines, sdks, dashboards and soak. OPTIONS=--help lists them.
+# OPTIONS="--quick" passes options to breadth, stores, growth, sdks, dashboards and soak. OPTIONS=--help lists them.
 bench: export GALOO_BENCH_OPTIONS := $(OPTIONS)
 bench: prepare-bench build ## run the benchmarks of docs/benchmarks.md; ONLY=name selects some of them
 	$(CARGO) build $(CARGO_FLAGS) --release --bins --examples

@@ -11,6 +11,7 @@ use galoo_proto::{
     rollup::Rollup,
     value::{EntityKind, Event, Mutation, Value, mutation::Change, value::Kind},
 };
+use galoo_storage::index::maintenance::Planner;
 use galoo_storage::{
     compaction::{build_segment, commit_segment},
     engine::memory::MemoryEngine,
@@ -131,6 +132,13 @@ impl Fixture {
             mutations: mutations.collect(),
             ..Default::default()
         }));
+    }
+
+    /// Completes the indexes that have been declared.
+    pub(crate) fn build_indexes(&mut self) {
+        for step in Planner::default().plan(&self.view(), 1_000).expect("plans").steps {
+            self.apply(Body::MaintainIndex(step));
+        }
     }
 
     pub(crate) fn view(&self) -> View {
@@ -271,7 +279,7 @@ impl Fixture {
         crate::semantics::plan(session, statement).await.map(crate::semantics::unmarked)
     }
 
-    fn lines(batches: &[RecordBatch]) -> Vec<String> {
+    pub(crate) fn lines(batches: &[RecordBatch]) -> Vec<String> {
         let text = arrow::util::pretty::pretty_format_batches(batches).expect("prints").to_string();
         text.lines().skip(3).filter(|line| line.starts_with('|')).map(str::to_owned).collect()
     }

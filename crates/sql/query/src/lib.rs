@@ -39,7 +39,7 @@ use datafusion::{
         runtime_env::RuntimeEnvBuilder,
         session_state::{SessionState, SessionStateBuilder},
     },
-    logical_expr::{ScalarUDF, registry::FunctionRegistry},
+    logical_expr::{LogicalPlan, ScalarUDF, registry::FunctionRegistry},
     prelude::{SessionConfig, SessionContext},
 };
 use datafusion_distributed::Worker;
@@ -61,7 +61,7 @@ pub use self::{
         visit,
     },
     limits::{interrupt, read_ahead},
-    optimizer::pass_through,
+    optimizer::{direct, pass_through},
     tables::{ddl::Ddl, entity_kinds, large_table, rollup, schemas, views},
 };
 use crate::{
@@ -72,6 +72,7 @@ use crate::{
     tables::{
         events::Layouts,
         game::{GameTables, Rollups},
+        state::ColumnCache,
     },
 };
 pub use crate::{
@@ -197,6 +198,7 @@ pub struct Engine {
     /// The cache for rollup reads.
     cache: Arc<RollupCache>,
     layouts: Layouts,
+    columns: ColumnCache,
     /// The base session for snapshots that include remote shards.
     distributed: Option<Arc<SessionState>>,
 }
@@ -222,7 +224,8 @@ impl Engine {
             .set_str("datafusion.sql_parser.dialect", "postgresql")
             // The check rejects valid plans: the physical form of `IS TRUE` is nullable, and the logical one is not.
             .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
-            // The rule limits the input of stacked windows to the rows that only one of them needs, and ignores DISTINCT.
+            // The rule limits the input of stacked windows to the rows that only one of them needs, and ignores
+            // DISTINCT.
             .set_bool("datafusion.optimizer.enable_window_limits", false)
             .with_information_schema(true)
             .with_target_partitions(options.partitions)
@@ -257,7 +260,14 @@ impl Engine {
         analysis::register(&mut session)?;
         limits::install(&mut session)?;
         rollup::compiler::install(&session);
-        Ok(Self { session: Arc::new(session), options, cache, layouts: Layouts::default(), distributed: None })
+        Ok(Self {
+            session: Arc::new(session),
+            options,
+            cache,
+            layouts: Layouts::default(),
+            columns: ColumnCache::default(),
+            distributed: None,
+        })
     }
 
     /// Enables distributed execution. Also returns the worker that runs other nodes' query fragments on this node.
@@ -294,6 +304,22 @@ impl Engine {
     /// # Errors
     /// The snapshot includes remote shards, and the rollup definitions cannot be read.
     pub fn context(&self, game: &str, snapshot: ReadSnapshot) -> Result<SessionContext> {
+        self.tables(game, snapshot)?.context()
+    }
+
+    /// Plans a [`direct`] read, and returns it with a session that has no catalog. `declared` are the types that the
+    /// client gave the parameters. Returns `None` if the query must be planned in a [context](Self::context).
+    pub async fn plan_directly(
+        &self,
+        game: &str,
+        snapshot: ReadSnapshot,
+        query: &direct::DirectQuery<'_>,
+        declared: &[Option<galoo_pgtypes::Type>],
+    ) -> Option<(Arc<SessionState>, LogicalPlan)> {
+        Some((self.session.clone(), query.plan(&self.tables(game, snapshot).ok()?, declared).await?))
+    }
+
+    fn tables(&self, game: &str, snapshot: ReadSnapshot) -> Result<GameTables> {
         let rollups = Rollups::of(snapshot.shards.clone());
         let has_remote_shards = snapshot.shards.iter().any(|view| view.remote_location().is_some());
         if has_remote_shards {
@@ -309,19 +335,19 @@ impl Engine {
         let partitions = self.options.partitions.min(useful.max(2));
         let game = game.into();
         let assumed = AssumedTypes::default();
-        GameTables {
+        Ok(GameTables {
             game,
             snapshot,
             rollups,
             session,
             cache,
             layouts,
+            columns: self.columns.clone(),
             partitions,
             depth: 0,
             assumed,
             orders_ties: false,
-        }
-        .context()
+        })
     }
 }
 

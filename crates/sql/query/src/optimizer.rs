@@ -1,5 +1,6 @@
 //! The rules and operators that make queries faster.
 
+pub mod direct;
 pub(crate) mod fast_path;
 pub(crate) mod grouping;
 pub(crate) mod latest_events;

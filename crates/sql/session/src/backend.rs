@@ -28,9 +28,12 @@ use datafusion::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use galoo_node::{Content, Node, Staleness};
+use galoo_pgtypes::Type;
 use galoo_pgtypes::sqlstate;
 use galoo_query::Ddl;
+use galoo_query::direct::DirectQuery;
 use object_store::{ObjectStore, path::Path};
+use tokio::sync::OwnedSemaphorePermit;
 
 pub use self::admission::Admitted;
 pub use self::{cluster::NodeCluster, lake::publish, node::NodeSql, pipe_host::pipe_host};
@@ -70,6 +73,15 @@ impl SnapshotScope {
 /// Returns whether event times are `timestamptz`. Before cluster version 5, stored SQL could not record that.
 pub(crate) fn has_zoned_times(node: &Node) -> bool {
     node.local().cluster_version() >= galoo_proto::ClusterVersion::V5
+}
+
+/// The plan of a [direct read](galoo_query::direct).
+pub struct DirectPlan {
+    /// A session without a catalog, which all direct reads share.
+    pub(crate) session: Arc<SessionState>,
+    pub(crate) plan: LogicalPlan,
+    /// The statement's place among the concurrent ones of its game.
+    pub(crate) permit: OwnedSemaphorePermit,
 }
 
 /// The options with which a statement reads a game.
@@ -148,6 +160,17 @@ pub trait SqlBackend: Send + Sync + 'static {
     /// rollup tables. Called at most twice per statement, to describe it and to run it. Dropping the context must
     /// release the read snapshot.
     async fn context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError>;
+
+    /// Plans a [direct read](galoo_query::direct) without a context. Returns `None` if the query needs one.
+    fn plan_directly<'a>(
+        &'a self,
+        _game: &'a str,
+        _request: &'a SessionRequest,
+        _query: &'a DirectQuery<'_>,
+        _parameter_types: &'a [Option<Type>],
+    ) -> BoxFuture<'a, Result<Option<DirectPlan>, SqlError>> {
+        std::future::ready(Ok(None)).boxed()
+    }
 
     /// Executes a DDL statement, such as `CREATE ROLLUP` or `DROP VIEW`.
     async fn define(&self, _game: &str, _ddl: &Ddl) -> Result<Defined, SqlError> {

@@ -9,9 +9,9 @@ pub(crate) mod rows;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::StreamExt;
-use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::value::Value;
+use galoo_query::limits::Grammar;
 use tokio::{sync::Semaphore, time::Instant};
 
 use self::rows::JsonRows;

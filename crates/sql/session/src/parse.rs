@@ -35,8 +35,8 @@ pub(crate) mod write;
 use std::{borrow::Cow, sync::Arc};
 
 use datafusion::sql::sqlparser::tokenizer::Token;
-use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
+use galoo_query::limits::Grammar;
 
 #[cfg(test)]
 pub(crate) use self::fragments::expression;
@@ -269,7 +269,8 @@ pub fn statement(sql: &str) -> Result<Statement, SqlError> {
 }
 
 pub(crate) fn statement_in(sql: &str, grammar: Grammar) -> Result<Statement, SqlError> {
-    let [statement] = statements_in(sql, grammar)?.try_into().map_err(|_| syntax_error("expected exactly one statement"))?;
+    let [statement] =
+        statements_in(sql, grammar)?.try_into().map_err(|_| syntax_error("expected exactly one statement"))?;
     Ok(statement)
 }
 

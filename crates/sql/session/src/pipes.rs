@@ -17,10 +17,10 @@ use std::{
 };
 
 use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan};
-use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{Alert, PipeKind, TopicSettings, pipe::Definition};
 use galoo_query::assumed_types::Purpose;
+use galoo_query::limits::Grammar;
 
 use crate::{
     Columns, Shared, SqlError,

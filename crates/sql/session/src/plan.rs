@@ -69,7 +69,8 @@ mod tests {
             pid: 1,
             access: Access::unchecked(),
         };
-        let parsed = parse::select(sql, galoo_query::limits::Grammar::Current, || parse::syntax_error("expected a query"))?;
+        let parsed =
+            parse::select(sql, galoo_query::limits::Grammar::Current, || parse::syntax_error("expected a query"))?;
         let planned = plan(&shared, &identity, &Arc::default(), &parsed, true).await?;
         let batches: Vec<RecordBatch> = execute(&shared, planned).await?.try_collect().await?;
         let options = FormatOptions::default().with_null("null");

@@ -106,7 +106,7 @@ fn origin(plan: &LogicalPlan, index: usize) -> Option<&str> {
 }
 
 /// Returns the value of a literal LIMIT or OFFSET. A bound parameter may have any integer width.
-fn number(expr: &Expr) -> Option<usize> {
+pub(super) fn number(expr: &Expr) -> Option<usize> {
     match expr.as_literal()? {
         ScalarValue::Int16(number) => (*number)?.try_into().ok(),
         ScalarValue::Int32(number) => (*number)?.try_into().ok(),

@@ -35,12 +35,12 @@ use crate::{
     EventsTable, ReadSnapshot, RollupTable, StateTable,
     assumed_types::{self, AssumedTypes, Purpose},
     external,
-    semantics::instants,
+    semantics::{UsedColumns, instants},
     tables::{
         events::Layouts,
         leaderboards::LeaderboardsTable,
         provider_methods::{TableFuture, forward_table},
-        state::statement::used_columns,
+        state::{ColumnCache, statement::used_columns},
     },
 };
 
@@ -86,6 +86,7 @@ pub(crate) struct GameTables {
     pub(crate) session: Arc<SessionState>,
     pub(crate) cache: Arc<RollupCache>,
     pub(crate) layouts: Layouts,
+    pub(crate) columns: ColumnCache,
     pub(crate) partitions: usize,
     /// The nesting depth of the views being planned. The meta group rejects cyclic views.
     pub(crate) depth: usize,
@@ -209,6 +210,22 @@ impl GameTables {
         matches!(self.find_tier(name), Ok(Some(_)))
     }
 
+    /// Returns the table `name` with the `used` columns, if a [direct read](crate::direct) can use it.
+    pub(crate) async fn direct_table(&self, name: &str, used: &UsedColumns) -> Result<Option<Arc<dyn TableProvider>>> {
+        if self.snapshot.shards.is_empty() || self.snapshot.shards.iter().any(|view| view.remote_location().is_some()) {
+            return Ok(None);
+        }
+        if let Some(ids) = self.ids_of(name) {
+            return Ok(Some(Arc::new(StateTable::rows(self, name, ids, used)?)));
+        }
+        if ![STATE, LEADERBOARDS].contains(&name) || self.find_view(name).is_some() {
+            return Ok(None);
+        }
+        // A table of the game may have taken the name.
+        let is_built_in = |table: &Arc<dyn TableProvider>| name == STATE || table.is::<LeaderboardsTable>();
+        Ok(self.create_table(name).await?.filter(is_built_in))
+    }
+
     /// Implements [`SchemaProvider::table`].
     fn find_table<'a>(&'a self, name: &'a str) -> TableFuture<'a> {
         Box::pin(self.create_table(name))
@@ -228,7 +245,7 @@ impl GameTables {
             _ => {}
         }
         if let Some(ids) = self.ids_of(name) {
-            let rows = StateTable::rows(shards, as_of, self.partitions, name, ids)?;
+            let rows = StateTable::rows(self, name, ids, &used_columns(name))?;
             return Ok(Some(Arc::new(rows.with_numbers(&self.assumed.numeric_cells()))));
         }
         if let Some(lookups) = &self.snapshot.lookups

@@ -7,6 +7,7 @@ use std::{fmt, iter, ops::Range, sync::Arc};
 
 use arrow::{
     array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringViewArray, TimestampMillisecondArray},
+    compute::concat_batches,
     datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
 };
 use datafusion::{
@@ -29,7 +30,11 @@ use galoo_storage::{
 };
 
 use crate::{
-    optimizer::pushdown,
+    external,
+    optimizer::{
+        direct::{self, FirstRows},
+        pushdown,
+    },
     tables::{provider_methods::forward_scan, scan::TableExec, stream::Partition},
 };
 
@@ -71,6 +76,44 @@ impl LeaderboardsTable {
     /// the scan reports it.
     pub(crate) fn exists(views: &[View]) -> bool {
         views.iter().any(|view| !matches!(view.leaderboards_revision(), Ok(0)))
+    }
+
+    /// Reads a superset of the rows that pass `filters`, or of the `first` of them. Returns `None` unless they are few.
+    pub(crate) fn read_directly(
+        &self,
+        projection: Option<&Vec<usize>>,
+        projected: &SchemaRef,
+        filters: &[Expr],
+        first: Option<FirstRows<'_>>,
+    ) -> Result<Option<RecordBatch>> {
+        let mut selection = Selection { has_metadata: projected.index_of(METADATA).is_ok(), ..Selection::of(filters) };
+        // A filter on anything but the rankings could pass over their first ranks.
+        let selects_rankings = |filter: &Expr| {
+            filter.column_refs().iter().all(|column| [LEADERBOARD, PARTITION_KEY].contains(&column.name.as_str()))
+        };
+        if let Some(FirstRows { column: RANK, ascends: true, count }) = first
+            && filters.iter().all(selects_rankings)
+        {
+            selection.rank_max = count as u64;
+        }
+        if selection.players.is_none() && selection.rank_max > direct::ROWS_MAX as u64 {
+            return Ok(None);
+        }
+
+        let mut read = Vec::new();
+        let mut rows = 0;
+        let mut bytes = 0;
+        for batch in batches(self.views.clone(), self.schema.clone(), selection).map_err(external)? {
+            let batch = batch.map_err(external)?;
+            // An empty ranking counts too, because it has been opened.
+            rows += batch.num_rows().max(1);
+            bytes += batch.get_array_memory_size();
+            if rows > direct::ROWS_MAX || bytes > direct::BYTES_MAX {
+                return Ok(None);
+            }
+            read.push(projection.map_or_else(|| Ok(batch.clone()), |columns| batch.project(columns))?);
+        }
+        Ok(Some(concat_batches(projected, &read)?))
     }
 
     /// Implements [`TableProvider::scan`].

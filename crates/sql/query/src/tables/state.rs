@@ -3,8 +3,10 @@
 //! `players` and the table of each kind of entity have one row per id, and a column per cell ([`columns`]).
 //! Their filters can use [`indexes`].
 
+mod column_cache;
 mod columns;
 mod conditions;
+mod direct;
 mod indexes;
 pub(super) mod statement;
 #[cfg(test)]
@@ -35,17 +37,19 @@ use galoo_proto::{
 use galoo_storage::{
     properties::{ColumnType, Kinds, Profile, Property, float_text},
     scan::ReadStats,
-    view::{CancelCheck, Ids, RowCells, RowFilter, View},
+    view::{self, CancelCheck, Ids, RowCells, RowFilter, View},
 };
 use tokio::task::spawn_blocking;
 
-use self::indexes::Found;
+pub(crate) use self::column_cache::ColumnCache;
 pub use self::statement::table_for_statement;
+use self::{column_cache::TableColumns, indexes::Found};
 use crate::{
-    external,
+    ReadSnapshot, external,
     optimizer::pushdown,
     semantics::UsedColumns,
     tables::{
+        game::GameTables,
         provider_methods::ScanFuture,
         scan::{self, TableExec},
         stream::Partition,
@@ -54,6 +58,7 @@ use crate::{
 
 const PLAYER_ID: &str = "player_id";
 const FAMILY: &str = "family";
+const QUALIFIER: &str = "qualifier";
 const UTC: &str = "+00:00";
 /// The number of families that a warning names.
 const WARNED_FAMILIES_MAX: usize = 5;
@@ -73,7 +78,7 @@ pub struct StateTable {
     kinds: Arc<[Kinds]>,
     schema: SchemaRef,
     /// The families whose columns the statement's wildcards lack.
-    omitted_families: Vec<String>,
+    omitted_families: Arc<[String]>,
 }
 
 impl std::fmt::Debug for StateTable {
@@ -110,6 +115,10 @@ fn field(column: &StateColumn) -> Field {
     Field::new(&column.name, data_type, matches!(column.source(), Source::Value | Source::Cell | Source::Expiry))
 }
 
+fn schema_of(columns: &[StateColumn]) -> SchemaRef {
+    Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
+}
+
 impl StateTable {
     fn new(
         views: Arc<[View]>,
@@ -118,7 +127,7 @@ impl StateTable {
         by_player: bool,
         columns: Vec<StateColumn>,
     ) -> Self {
-        let schema = Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()));
+        let schema = schema_of(&columns);
         Self {
             views,
             as_of,
@@ -129,7 +138,7 @@ impl StateTable {
             columns: columns.into(),
             kinds: Arc::default(),
             schema,
-            omitted_families: Vec::new(),
+            omitted_families: Arc::default(),
         }
     }
 
@@ -138,7 +147,7 @@ impl StateTable {
         let columns = vec![
             column(PLAYER_ID, Source::PlayerId, ValueKind::String),
             column(FAMILY, Source::Family, ValueKind::String),
-            column("qualifier", Source::Qualifier, ValueKind::String),
+            column(QUALIFIER, Source::Qualifier, ValueKind::String),
             column("value", Source::Value, ValueKind::String),
             column("version", Source::Version, ValueKind::Int),
         ];
@@ -159,17 +168,16 @@ impl StateTable {
     }
 
     /// Creates `players` or the table of a kind of entity, which is called `name` and has one row for each of `ids`.
-    /// Its columns are those for the statement of [`table_for_statement`], or else the listed ones.
-    pub fn rows(views: Arc<[View]>, as_of: Option<Hlc>, partitions: usize, name: &str, ids: Ids) -> Result<Self> {
-        let used = statement::used_columns(name);
-        let cells = columns::read(&views, &ids, &used, as_of.is_some()).map_err(external)?;
-        if !cells.omitted_families.is_empty() {
+    /// It has the `used` columns.
+    pub(crate) fn rows(tables: &GameTables, name: &str, ids: Ids, used: &UsedColumns) -> Result<Self> {
+        let ReadSnapshot { shards, as_of, .. } = &tables.snapshot;
+        let TableColumns { columns, kinds, schema, omitted_families } =
+            tables.columns.read(shards, &ids, used, as_of.is_some()).map_err(external)?;
+        if !omitted_families.is_empty() {
             used.check_join(name)?;
         }
-        let mut all = vec![column(PLAYER_ID, Source::PlayerId, ValueKind::String)];
-        all.extend(cells.columns);
-        let table = Self::new(views, as_of, partitions, true, all);
-        Ok(Self { ids, kinds: cells.kinds.into(), omitted_families: cells.omitted_families, ..table })
+        let table = Self::new(shards.clone(), *as_of, tables.partitions, true, Vec::new());
+        Ok(Self { ids, columns, kinds, schema, omitted_families, ..table })
     }
 
     /// Returns the positions and kinds of the columns of cells that have had both numbers and other values.
@@ -193,7 +201,7 @@ impl StateTable {
         for (position, kinds) in self.mixed().filter(|(position, _)| names.contains(&self.columns[*position].name)) {
             columns[position].set_kind(Profile::from(kinds).number_type().kind());
         }
-        let schema = Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()));
+        let schema = schema_of(&columns);
         Self { columns: columns.into(), schema, ..self }
     }
 
@@ -266,7 +274,7 @@ impl StateTable {
         }
         let views = self.views.clone();
         let ids = self.ids.clone();
-        let found = spawn_blocking(move || indexes::look_up(&views, &ids, &conditions)).await;
+        let found = spawn_blocking(move || indexes::look_up(&views, &ids, &conditions, indexes::ROWS_MAX)).await;
         found.map_err(|error| DataFusionError::External(Box::new(error)))?.map_err(external)
     }
 
@@ -299,6 +307,17 @@ impl StateTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<TableExec> {
+        let scan = self.state_scan(ids, projection, filters)?;
+        let views = scan::of_players(&self.views, scan.players.as_ref());
+        scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)
+    }
+
+    fn state_scan(
+        &self,
+        ids: Option<Vec<String>>,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+    ) -> Result<StateScan> {
         let all: Vec<usize> = (0..self.columns.len()).collect();
         let (id_prefix, excluded_prefixes) = match &self.ids {
             Ids::All => (String::new(), Vec::new()),
@@ -320,9 +339,7 @@ impl StateTable {
             let message = "AS OF is not supported for expires_at; select the other columns of state_cells";
             return Err(DataFusionError::NotImplemented(message.to_owned()));
         }
-
-        let views = scan::of_players(&self.views, scan.players.as_ref());
-        scan::read(&Arc::new(Table::State(scan)), &views, self.partitions, limit)
+        Ok(scan)
     }
 }
 
@@ -341,26 +358,28 @@ fn row_filter(scan: &StateScan) -> RowFilter {
     RowFilter { ids, families, proves_existence: scan.by_player }
 }
 
+/// Opens a scan in one shard.
+fn rows_of(view: &View, scan: &StateScan, filter: &RowFilter) -> galoo_storage::Result<view::StateScan> {
+    // Each id costs a seek, so a shard gets only its own.
+    let is_own = |id: &&String| view.range().contains(Token::of(id));
+    let players: Option<Vec<String>> =
+        scan.players.as_ref().map(|players| players.texts.iter().filter(is_own).cloned().collect());
+    let versions = if scan.all_versions { usize::MAX } else { 1 };
+    Ok(view.state_rows(players.as_deref(), scan.as_of.map(Hlc), versions)?.filtered(filter.clone()))
+}
+
 /// Builds the execution plan that scans the state of `shards`.
 pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_max: Option<usize>) -> Result<TableExec> {
-    let schema = Arc::new(Schema::new(scan.columns.iter().map(field).collect::<Vec<_>>()));
+    let schema = schema_of(&scan.columns);
     let partitions = partitions.max(1);
     let streams = (0..partitions).map(|part| {
         let shards: Vec<View> = shards.iter().skip(part).step_by(partitions).cloned().collect();
         let (scan, stream_schema) = (scan.clone(), schema.clone());
         let open = move |_: &CancelCheck| -> galoo_storage::Result<_> {
             let (scan, schema) = (scan.clone(), stream_schema.clone());
-            let versions = if scan.all_versions { usize::MAX } else { 1 };
             let filter = row_filter(&scan);
-            let open = |view: &View| {
-                // Each id costs a seek, so a shard gets only its own.
-                let is_own = |id: &&String| view.range().contains(Token::of(id));
-                let players: Option<Vec<String>> =
-                    scan.players.as_ref().map(|players| players.texts.iter().filter(is_own).cloned().collect());
-                let rows = view.state_rows(players.as_deref(), scan.as_of.map(Hlc), versions);
-                rows.map(|rows| rows.filtered(filter.clone()))
-            };
-            let pages = shards.iter().map(open).collect::<galoo_storage::Result<Vec<_>>>()?;
+            let pages = shards.iter().map(|view| rows_of(view, &scan, &filter));
+            let pages = pages.collect::<galoo_storage::Result<Vec<_>>>()?;
             let batches = pages.into_iter().flatten().map(move |page| batch(&scan, &schema, &page?));
             Ok(Box::new(batches) as Box<dyn Iterator<Item = _> + Send>)
         };

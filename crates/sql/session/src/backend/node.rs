@@ -18,17 +18,18 @@ use datafusion::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use galoo_node::{CapacityError, Node, NodeError, ObjectKind, service::end_of_millisecond};
-use galoo_pgtypes::sqlstate;
+use galoo_pgtypes::{Type, sqlstate};
 use galoo_proto::{
     access::{ChangeAccessRequest, change_access_request::Change},
     topic::SYSTEM_GAME,
 };
-use galoo_query::{Ddl, Engine, ReadSnapshot, Share};
+use galoo_query::{Ddl, Engine, ReadSnapshot, Share, direct::DirectQuery};
 use galoo_storage::view::View;
 use object_store::{ObjectStore, path::Path};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
+    DirectPlan,
     admission::{self, Admitted},
     destinations,
     system::{GALOO, SystemTables, VERIFY_ROLLUP},
@@ -41,7 +42,7 @@ use crate::{
     definitions::{Definitions, with_tables},
     parse::UserChange,
     pipes::PipeChange,
-    write::{VisibleTables, WriteBackend},
+    write::{Lookups, VisibleTables, WriteBackend},
 };
 use datafusion::common::tree_node::TreeNodeRecursion;
 use galoo_query::interrupt::interruptible;
@@ -263,11 +264,12 @@ impl NodeSql {
         changed.map_err(|error| sql_error(&error))
     }
 
-    /// Implements [`SqlBackend::context`].
-    async fn open_context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError> {
-        // System table queries need no permit, so that an operator can still inspect a saturated node.
-        let permit = if request.reads_tables { Some(self.acquire_permit(game).await?) } else { None };
-
+    /// Opens the snapshot of a statement, and returns it with the definitions and the committed lookup tables.
+    async fn open_snapshot(
+        &self,
+        game: &str,
+        request: &SessionRequest,
+    ) -> Result<(ReadSnapshot, Definitions, Lookups), SqlError> {
         let mut definitions = Definitions::default();
         let mut lookups = Arc::default();
         let mut snapshot = ReadSnapshot::default();
@@ -287,6 +289,14 @@ impl NodeSql {
         }
         snapshot.time_zone.clone_from(&request.time_zone);
         snapshot.has_zoned_times = super::has_zoned_times(&self.node) && !request.has_plain_times;
+        Ok((snapshot, definitions, lookups))
+    }
+
+    /// Implements [`SqlBackend::context`].
+    async fn open_context(&self, game: &str, request: SessionRequest) -> Result<SessionContext, SqlError> {
+        // System table queries need no permit, so that an operator can still inspect a saturated node.
+        let permit = if request.reads_tables { Some(self.acquire_permit(game).await?) } else { None };
+        let (snapshot, definitions, lookups) = self.open_snapshot(game, &request).await?;
         let shards = snapshot.shards.clone();
         let is_past = snapshot.as_of.is_some();
 
@@ -341,6 +351,28 @@ impl SqlBackend for NodeSql {
         fn context<'a>(game: &'a str, request: SessionRequest) -> Result<SessionContext, SqlError>
         => NodeSql::open_context
     );
+
+    fn plan_directly<'a>(
+        &'a self,
+        game: &'a str,
+        request: &'a SessionRequest,
+        query: &'a DirectQuery<'_>,
+        parameter_types: &'a [Option<Type>],
+    ) -> BoxFuture<'a, Result<Option<DirectPlan>, SqlError>> {
+        Box::pin(async move {
+            // A query that cannot be direct must not take two snapshots.
+            let is_local = |(shard, _)| self.node.local().has_local_replica(shard);
+            let has_table = query.reads_built_in_table() || self.is_entity_table(game, &query.table);
+            if !has_table || !self.node.local().router().game(game).is_some_and(|game| game.shards.iter().all(is_local))
+            {
+                return Ok(None);
+            }
+            let permit = self.acquire_permit(game).await?;
+            let (snapshot, ..) = self.open_snapshot(game, request).await?;
+            let planned = self.engine.plan_directly(game, snapshot, query, parameter_types).await;
+            Ok(planned.map(|(session, plan)| DirectPlan { session, plan, permit }))
+        })
+    }
 
     fn physical_plan<'a>(
         &self,

@@ -12,10 +12,10 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan},
 };
 use futures::StreamExt;
-use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_pipes::{Host, Occurrence, QueryLimits, QueryRows, RunFailure, RunOutput};
 use galoo_query::assumed_types::Purpose;
+use galoo_query::limits::Grammar;
 use object_store::{ObjectStoreExt, path::Path};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -136,7 +136,9 @@ async fn run(shared: &Shared, game: String, sql: &str, limits: QueryLimits) -> R
 
 /// Loads the query of an alert.
 fn parse_select(sql: &str, grammar: Grammar) -> Result<Parsed, SqlError> {
-    parse::select(sql, grammar, || SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert must be a SELECT"))
+    parse::select(sql, grammar, || {
+        SqlError::new(sqlstate::READ_ONLY_SQL_TRANSACTION, "the query of an alert must be a SELECT")
+    })
 }
 
 /// Rejects `pg_cancel_backend`, the only function with an effect outside its session.

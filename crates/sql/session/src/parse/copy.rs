@@ -129,8 +129,12 @@ fn with_options(mut export: Export, mut rest: Tokens<'_>) -> Result<Export, SqlE
 pub(super) fn options(rest: Tokens<'_>) -> Result<Copy, SqlError> {
     // sqlparser reads options only as part of a statement.
     let head = galoo_tokens::tokenize("COPY t TO STDOUT")?;
-    let statement =
-        read_all(head.into_iter().chain(rest.located()).collect(), rest.text().len(), rest.grammar, Parser::parse_statement)?;
+    let statement = read_all(
+        head.into_iter().chain(rest.located()).collect(),
+        rest.text().len(),
+        rest.grammar,
+        Parser::parse_statement,
+    )?;
     let Statement::Copy { source: _, to: _, target: _, options, legacy_options, values: _ } = statement else {
         unreachable!("the tokens begin with COPY");
     };

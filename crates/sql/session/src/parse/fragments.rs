@@ -7,7 +7,11 @@ use datafusion::sql::sqlparser::{
     parser::{Parser, ParserError},
     tokenizer::{Token, TokenWithSpan},
 };
-use galoo_query::{limits::{self, Grammar}, text_of, visit::SyntaxNode};
+use galoo_query::{
+    limits::{self, Grammar},
+    text_of,
+    visit::SyntaxNode,
+};
 
 use super::{
     tokens::{Source, Tokens},

@@ -2,12 +2,12 @@
 
 use chrono::{DateTime, SecondsFormat};
 use datafusion::sql::sqlparser::tokenizer::Token;
-use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_proto::{
     pipes::{Schedule, schedule::Timing},
     schedule::TIMEOUT_MS_DEFAULT,
 };
+use galoo_query::limits::Grammar;
 
 use super::{
     Kind, Source, Statement, Tokens,

@@ -9,8 +9,8 @@ use datafusion::sql::sqlparser::{
     ast::{Expr, Query, TableWithJoins, UnaryOperator, Value, With},
     tokenizer::Token,
 };
-use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
+use galoo_query::limits::Grammar;
 use galoo_query::schemas::{is_user_schema, stored_name};
 
 use self::{

@@ -16,7 +16,7 @@ use futures::{
     future::{self, BoxFuture},
     stream,
 };
-use galoo_query::omissions::Omissions;
+use galoo_query::{direct, omissions::Omissions};
 use tokio::time::timeout;
 
 use super::{
@@ -50,7 +50,20 @@ pub(super) async fn start(shared: &Shared, planned: Planned) -> Result<SendableR
 }
 
 async fn start_rows(shared: &Shared, planned: Planned) -> Result<SendableRecordBatchStream, SqlError> {
-    let Planned { session, plan, coalescing, .. } = planned;
+    let Planned { mut session, plan, coalescing, direct_permit, .. } = planned;
+    let backend = shared.backend.clone();
+    let convert_error = move |error| SqlError::of_query(backend.as_ref(), error);
+    if let Some(permit) = direct_permit {
+        if let Some(rows) = direct::read(&session, &plan).map_err(&convert_error)? {
+            // The permits bound the memory of the results that clients have not fetched.
+            let schema = rows.schema();
+            let rows =
+                stream::unfold(Some((rows, permit)), |unread| future::ready(unread.map(|(rows, _)| (Ok(rows), None))));
+            return Ok(Box::pin(RecordBatchStreamAdapter::new(schema, rows.fuse())));
+        }
+        Arc::make_mut(&mut session).config_mut().set_extension(Arc::new(permit));
+    }
+
     let mut leader = match coalescing {
         Some(CoalesceOutcome::Shared(result)) => {
             return Ok(Box::pin(RecordBatchStreamAdapter::new(result.schema.clone(), rows_of(&result.batches))));
@@ -60,8 +73,6 @@ async fn start_rows(shared: &Shared, planned: Planned) -> Result<SendableRecordB
         _ => None,
     };
 
-    let backend = shared.backend.clone();
-    let convert_error = move |error| SqlError::of_query(backend.as_ref(), error);
     let physical = shared.backend.physical_plan(&session, &plan).await.map_err(&convert_error)?;
     let Admitted { plan: physical, task, cancelled } =
         shared.backend.admit(physical, shared.backend.task(&session)).await?;

@@ -23,9 +23,12 @@ use galoo_pgtypes::sqlstate;
 use galoo_query::{
     QuerySettings,
     assumed_types::{self, Purpose},
+    direct::DirectQuery,
     distributed::reads_other_nodes,
     limits, semantics,
 };
+
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
     SYSTEM,
@@ -36,7 +39,7 @@ use super::{
 use crate::{
     SessionRequest, Shared, SnapshotScope, SqlError,
     access::{Action, DENIED, Permission},
-    backend::VERIFY_ROLLUP,
+    backend::{DirectPlan, VERIFY_ROLLUP},
     catalog::PUBLIC,
     parse::{
         Parsed,
@@ -58,6 +61,8 @@ pub struct Planned {
     pub(super) retry: Option<Box<Retry>>,
     /// The connection's state, which receives the warnings that are known only after the last row.
     pub(super) writes: SessionWrites,
+    /// Present in a [direct read](galoo_query::direct), whose session is shared and therefore cannot hold the permit.
+    pub(super) direct_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Planned {
@@ -175,11 +180,27 @@ async fn plan_visible(
     };
     let writes = lock(settings).writes().clone();
     let tables = writes.visible(parsed.statement(), runs)?;
+    let is_private = tables.is_private;
+    let is_in_transaction = matches!(scope, SnapshotScope::Transaction(_));
     let time_zone = lock(settings).time_zone().name().to_owned();
+    let has_plain_times = lock(settings).has_plain_times;
+    let as_of = parsed.as_of.as_deref().filter(|_| identity.is_game);
+    let as_of_ms = as_of.map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
+    let access = Some(identity.access.clone());
+    let request =
+        SessionRequest { scope, as_of_ms, reads_tables, time_zone, has_plain_times, tables, access, hides_game };
+
+    let is_plain = identity.is_game && !hides_game && !is_private && as_of.is_none() && parsed.rewritten.is_none();
+    if let Some(query) = parsed.written.as_ref().filter(|_| is_plain && !parsed.is_large).and_then(DirectQuery::of)
+        && let Some(DirectPlan { session, plan, permit }) =
+            shared.backend.plan_directly(&identity.database, &request, &query, &parsed.parameter_types).await?
+    {
+        return Ok(Planned { session, plan, coalescing: None, retry: None, writes, direct_permit: Some(permit) });
+    }
 
     // Coalesce before the snapshot is opened, so that it includes every write that preceded a waiting query. Private
     // tables and a transaction's snapshot make the result specific to this connection.
-    let may_share = runs && reads_tables && !tables.is_private && !matches!(scope, SnapshotScope::Transaction(_));
+    let may_share = runs && reads_tables && !is_private && !is_in_transaction;
     let coalescing = match coalescing_key(parsed, identity, settings).filter(|_| may_share && !hides_game) {
         Some(key) => Some(shared.coalescer.admit(key).await),
         None => None,
@@ -187,10 +208,10 @@ async fn plan_visible(
     if let Some(CoalesceOutcome::Shared(result)) = &coalescing {
         let session = result.session.clone();
         let plan = result.plan.clone();
-        return Ok(Planned { session, plan, coalescing, retry: None, writes });
+        return Ok(Planned { session, plan, coalescing, retry: None, writes, direct_permit: None });
     }
 
-    let may_retry = runs && !matches!(scope, SnapshotScope::Transaction(_));
+    let may_retry = runs && !is_in_transaction;
     let planned = |session: Arc<SessionState>, plan: LogicalPlan| {
         let retry = (may_retry && reads_other_nodes(&session)).then(|| {
             let columns = plan.schema().inner().clone();
@@ -202,15 +223,10 @@ async fn plan_visible(
                 columns,
             })
         });
-        Planned { session, plan, coalescing, retry, writes }
+        Planned { session, plan, coalescing, retry, writes, direct_permit: None }
     };
 
     let context = if identity.is_game {
-        let as_of_ms = parsed.as_of.as_deref().map(|text| time_of(text, shared.backend.now_ms())).transpose()?;
-        let access = Some(identity.access.clone());
-        let has_plain_times = lock(settings).has_plain_times;
-        let request =
-            SessionRequest { scope, as_of_ms, reads_tables, time_zone, has_plain_times, tables, access, hides_game };
         shared.backend.context(&identity.database, request).await?
     } else {
         empty_context(&identity.database)?

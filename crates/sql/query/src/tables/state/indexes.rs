@@ -27,7 +27,7 @@ use galoo_storage::{
 use super::conditions::{Condition, Operand, Reading, Test};
 
 /// The most rows that are read through an index. Each takes a seek, so a scan is preferred for more.
-const ROWS_MAX: usize = if cfg!(test) { 100 } else { 10_000 };
+pub(super) const ROWS_MAX: usize = if cfg!(test) { 100 } else { 10_000 };
 /// The most key ranges that a lookup reads. Each takes a seek in every shard.
 const RANGES_MAX: usize = 256;
 
@@ -45,8 +45,16 @@ enum Span {
 }
 
 /// Returns a superset of the rows of `table` that pass `conditions`, from the index that yields the fewest. Returns
-/// `None` if the table must be scanned. `views` are all shards of the game. Blocks, also on other nodes.
-pub(super) fn look_up(views: &[View], table: &Ids, conditions: &[Condition]) -> galoo_storage::Result<Option<Found>> {
+/// `None` if none yields at most `rows_max`. `views` are all shards of the game. Blocks, also on other nodes.
+pub(super) fn look_up(
+    views: &[View],
+    table: &Ids,
+    conditions: &[Condition],
+    rows_max: usize,
+) -> galoo_storage::Result<Option<Found>> {
+    if conditions.is_empty() {
+        return Ok(None);
+    }
     let mut indexes = ready_indexes(views)?;
     // A small result limits the work on the later indexes.
     indexes.sort_by_key(|index| !index.unique);
@@ -54,7 +62,7 @@ pub(super) fn look_up(views: &[View], table: &Ids, conditions: &[Condition]) -> 
     let mut best: Option<Found> = None;
     'indexes: for index in indexes {
         let Some(selections) = selections(&index, table, conditions) else { continue };
-        let too_many = best.as_ref().map_or(ROWS_MAX + 1, |best| best.ids.len());
+        let too_many = best.as_ref().map_or(rows_max + 1, |best| best.ids.len());
         let mut ids = BTreeSet::new();
         for selection in selections {
             // A row has at most one entry, so a list that was cut off always ends the attempt.

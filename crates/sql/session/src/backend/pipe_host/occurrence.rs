@@ -11,9 +11,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use use galoo_query::limits::Grammar;;
 use galoo_pgtypes::sqlstate;
 use galoo_pipes::{FailureKind, Occurrence, RunFailure, RunOutput};
+use galoo_query::limits::Grammar;
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, sleep_until},

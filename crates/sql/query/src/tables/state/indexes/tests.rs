@@ -6,7 +6,7 @@ use galoo_proto::{
     index::{Column, Indexes},
     value::{EntityKind, Mutation, mutation::Change},
 };
-use galoo_storage::{index::maintenance::Planner, shard::FORMAT_VERSION};
+use galoo_storage::shard::FORMAT_VERSION;
 
 use super::*;
 use crate::{ReadSnapshot, fixture::Fixture};
@@ -35,12 +35,6 @@ fn declared(indexes: Vec<Index>) -> Fixture {
     let indexes: Vec<Index> = indexes.into_iter().zip(1..).map(|(index, id)| Index { id, ..index }).collect();
     world.apply(Body::DeclareIndexes(Indexes { revision: indexes.len() as u64, indexes }));
     world
-}
-
-fn build(world: &mut Fixture) {
-    for step in Planner::default().plan(&world.view(), 1_000).expect("plans").steps {
-        world.apply(Body::MaintainIndex(step));
-    }
 }
 
 fn put(world: &mut Fixture, player: &str, qualifier: &str, kind: Kind, ttl_ms: Option<u64>) {
@@ -106,7 +100,7 @@ async fn a_filter_that_uses_an_index_equals_a_scan() {
         }
     }
     check(&world, "players", "n = 2", 1, None).await;
-    build(&mut world);
+    world.build_indexes();
 
     let equals_long = format!("s = '{long}'");
     let above_long = format!("s >= '{long}'");
@@ -181,7 +175,7 @@ async fn an_index_serves_the_current_rows_of_its_ids_up_to_a_limit() {
     let of_guilds = Index { id_prefix: "guild:".to_owned(), ..index("guild_rank", &["rank"]) };
     let mut world = declared(vec![of_guilds, index("level", &["level"])]);
     world.entity_kinds = vec![EntityKind { name: "guilds".to_owned(), prefix: "guild:".to_owned() }];
-    build(&mut world);
+    world.build_indexes();
     put(&mut world, "bob", "level", Kind::Int(1), Some(2));
     for id in ["ann", "guild:1"] {
         world.put(id, &[("a", "level", 1), ("a", "rank", 1)]);
