@@ -3,6 +3,7 @@
 import contextlib
 import json
 import struct
+from secrets import token_hex
 
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import connect
@@ -134,7 +135,7 @@ def numbered_keys(binary):
 
 def groups(binary):
     """A game starts in one Raft group, where a transaction takes no locks, and spreads when a node joins."""
-    with running(binary, 1, config="") as cluster:
+    with running(binary, 1, config="[cluster]\nsplit_bytes = 2097152\n") as cluster:
         cluster.cli("game", "create", "g", "--replicas", "1")
         api = Api(cluster.nodes[0])
 
@@ -153,16 +154,17 @@ def groups(binary):
             pay_all()
         expect(log_index() - before < 80, "a transaction took several log entries")
 
+        # The group now has over a quarter of `split_bytes`, and no shard has all of it.
+        events = [{"player_id": f"p{n}", "event_type": "t", "properties": {"x": token_hex(500)}} for n in range(1_200)]
+        expect_equal(api.call("POST", "events", events)["failed"], 0, "failed events")
         cluster.nodes.append(cluster.new_node())
         cluster.restart(cluster.nodes[1])
         rounds = 40
 
         def has_spread():
-            # The balancer leaves a small game whole unless it is in use.
             nonlocal rounds
-            rounds += 50
-            for _ in range(50):
-                pay_all()
+            rounds += 1
+            pay_all()
             return group_count() > 1
 
         wait_until(has_spread, "a split after a node has joined")

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use galoo_proto::{ShardId, Token};
 
-use super::merge::{LOAD_MAX, Neighbour};
+use super::merge::Neighbour;
 
 /// Returns the number of Raft groups with which a game has a replica on every node.
 pub fn groups_to_fill(nodes: usize, replicas: usize) -> usize {
@@ -17,7 +17,7 @@ pub fn groups_to_fill(nodes: usize, replicas: usize) -> usize {
 
 /// Returns the next split of a game that should have `groups` groups: a shard, and the first token of its child.
 ///
-/// A group that holds at most `small_bytes` and is idle stays whole, because [`super::merges`] would undo its splits.
+/// A group that holds at most `small_bytes` stays whole, because [`super::merges`] would undo its splits.
 pub fn group_split(shards: &[Neighbour], groups: usize, small_bytes: u64) -> Option<(ShardId, Token)> {
     if shards.iter().any(|shard| shard.is_busy) {
         return None;
@@ -30,10 +30,7 @@ pub fn group_split(shards: &[Neighbour], groups: usize, small_bytes: u64) -> Opt
     let width_max = (1_u128 << 64) * 5 / 4 / groups as u128;
     let is_too_wide = |members: &&Vec<&Neighbour>| {
         let is_small = members.iter().map(|shard| shard.bytes).sum::<u64>() <= small_bytes;
-        let is_idle = members.iter().all(|shard| shard.load <= LOAD_MAX);
-        members.len() > 1
-            && !(is_small && is_idle)
-            && members.iter().map(|shard| width(shard)).sum::<u128>() > width_max
+        members.len() > 1 && !is_small && members.iter().map(|shard| width(shard)).sum::<u128>() > width_max
     };
     let widest = by_group.values().find(is_too_wide)?.iter().max_by_key(|shard| width(shard))?;
     Some((widest.shard, Token(widest.range.start + (width(widest) / 2) as u64)))
@@ -46,13 +43,13 @@ mod tests {
     use super::*;
 
     /// Returns the number of splits until a game of eight shards in one group is at rest.
-    fn splits(groups: usize, bytes: u64, load: u64) -> usize {
+    fn splits(groups: usize, bytes: u64) -> usize {
         let shard = |id, group, range| Neighbour {
             shard: ShardId(id),
             group: ShardId(group),
             range,
             bytes,
-            load,
+            load: 1_000,
             was_split_off: id == group && id > 2,
             is_busy: false,
         };
@@ -69,7 +66,7 @@ mod tests {
     #[test]
     fn a_shared_group_is_split_until_it_has_the_share_of_one_node() {
         assert_eq!([(1, 1), (3, 3), (4, 3), (7, 3)].map(|(nodes, of)| groups_to_fill(nodes, of)), [1, 1, 2, 3]);
-        assert_eq!([1, 2, 3].map(|groups| splits(groups, 11, 0)), [0, 6, 11]);
-        assert_eq!([splits(2, 10, LOAD_MAX), splits(2, 10, LOAD_MAX + 1)], [0, 6], "only if it is large or in use");
+        assert_eq!([1, 2, 3].map(|groups| splits(groups, 11)), [0, 6, 11]);
+        assert_eq!(splits(2, 10), 0, "a small game stays whole");
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use galoo_proto::{ShardId, TokenRange, limits::GROUP_SHARDS_MAX};
 
 /// The highest combined load of two groups that are merged, in log entries per second.
-pub(super) const LOAD_MAX: u64 = 10;
+const LOAD_MAX: u64 = 10;
 
 /// One shard of a game, as input to [`merges`].
 #[derive(Clone, Copy, Debug)]

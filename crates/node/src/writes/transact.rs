@@ -253,7 +253,7 @@ impl Writes {
         let (reply, completed) = oneshot::channel();
         let mut home = plan.tokens()[0];
         if self.layout(&game).is_one_group() {
-            // It takes no locks, so it needs no latches and may end with the request.
+            // It needs no latches and may end with the request, because it takes locks only if a split intervenes.
             let coordinator = Coordinator::new(plan, home, rand::random());
             self.wait_unless_game_dropped(&game, self.run_coordinator(&game, coordinator, home, deadline, reply))
                 .await?;

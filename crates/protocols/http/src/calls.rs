@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures::{Sink, SinkExt, Stream, StreamExt, future::ready, stream};
-use galoo_node::trace::Trace;
+use galoo_node::{Consumer, MemoryCharge, trace::Trace};
 use galoo_proto::ClusterVersion;
 use hyper_util::rt::TokioIo;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -40,6 +40,7 @@ use self::frames::{Call, Reply};
 use crate::{
     Context,
     access::{Caller, authenticate},
+    body::SMALL_BYTES_MAX,
     connections::{self, Client},
     error::ApiError,
 };
@@ -63,6 +64,12 @@ pub(crate) struct CallStream {
     pub(crate) client: Client,
     /// Changes when the node stops. The node waits until all receivers are dropped.
     pub(crate) stop: watch::Receiver<()>,
+}
+
+/// The resources of a call, from its start until its reply has been written.
+struct Admission {
+    _permit: OwnedSemaphorePermit,
+    charge: MemoryCharge,
 }
 
 /// Returns the URL path of the game whose call stream `path` names, if it does.
@@ -96,6 +103,8 @@ impl CallStream {
             let Ok(socket) = upgraded.await else { return };
             let config = WebSocketConfig::default()
                 .read_buffer_size(READ_BUFFER_BYTES)
+                // Otherwise pongs would pile up for a client that does not read.
+                .max_write_buffer_size(4 * FRAGMENT_BYTES)
                 .max_message_size(Some(MESSAGE_BYTES_MAX))
                 .max_frame_size(Some(MESSAGE_BYTES_MAX));
             let socket = WebSocketStream::from_raw_socket(TokioIo::new(socket), Role::Server, Some(config)).await;
@@ -115,6 +124,7 @@ impl CallStream {
     ) {
         let mut stop = self.stop.clone();
         let permits = &Arc::new(Semaphore::new(CALLS_MAX));
+        let memory = self.context.service.node_handle().memory_budget();
         let (replies, unsent) = mpsc::unbounded_channel();
 
         // The permits limit the calls, and not a bounded channel: that would suspend running calls, with their latches,
@@ -127,12 +137,22 @@ impl CallStream {
             })
             .take_while(|calls| ready(calls.is_some()))
             .flat_map(|calls| stream::iter(calls.unwrap_or_default()))
-            .then(|call| async move { (call, permits.clone().acquire_owned().await.expect("is never closed")) })
+            .then(|call| async move {
+                // Without free memory, a stream has one call at a time, like any other connection.
+                let count = if memory.has_capacity(Consumer::Client) { 1 } else { CALLS_MAX as u32 };
+                let permit = permits.clone().acquire_many_owned(count).await.expect("is never closed");
+                let charge = memory.charge(Consumer::Client, call.bytes());
+                (call, Admission { _permit: permit, charge })
+            })
             .take_until(async move { stop.changed().await });
         let running = async move {
             let replies = &replies;
-            let run =
-                |(call, permit)| async move { drop(replies.send((self.run(call, game, handshake).await, permit))) };
+            let run = |(call, mut admission): (Call, Admission)| async move {
+                let reply = self.run(call, game, handshake).await;
+                // The response budget has counted the rest of a larger body.
+                admission.charge.set(reply.parts().map(<[u8]>::len).iter().sum::<usize>().min(SMALL_BYTES_MAX));
+                let _ = replies.send((reply, admission));
+            };
             calls.for_each_concurrent(None, run).await;
             Ok(())
         };
@@ -167,7 +187,7 @@ impl CallStream {
 /// Sends the replies that are ready in one message, until no further one can come.
 async fn send_replies(
     sink: &mut (impl Sink<Message, Error = Error> + Unpin),
-    mut unsent: mpsc::UnboundedReceiver<(Reply, OwnedSemaphorePermit)>,
+    mut unsent: mpsc::UnboundedReceiver<(Reply, Admission)>,
 ) -> Result<(), Error> {
     let mut replies = Vec::new();
     while unsent.recv_many(&mut replies, CALLS_MAX).await > 0 {
@@ -183,7 +203,7 @@ async fn send_replies(
             fragment.extend_from_slice(part);
         }
         sink.send(Message::Frame(Frame::message(fragment, OpCode::Data(kind), true))).await?;
-        // This returns the permits, and the bodies' share of the response budget.
+        // This returns the permits and the memory.
         replies.clear();
     }
     Ok(())

@@ -8,6 +8,7 @@ use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
     pin::pin,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -21,7 +22,7 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use galoo_node::{
     service::{CallOutcome, record_call},
     trace::Trace,
@@ -54,9 +55,6 @@ const LARGE_BUFFER_BYTES_MAX: usize = 408 << 10;
 /// The same for each further connection.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// A connection holds one receiver of the stop signal, and keeps another for a call stream.
-const RECEIVERS_PER_CONNECTION: usize = 2;
-
 /// Serves `routes` until `stopped` resolves and the requests in flight have ended.
 pub(super) async fn serve(
     routes: Router,
@@ -65,14 +63,18 @@ pub(super) async fn serve(
     mut stopped: BoxFuture<'static, ()>,
 ) -> io::Result<()> {
     let stop = watch::Sender::new(());
+    // Each connection holds a clone.
+    let open = Arc::new(());
     loop {
         let socket = tokio::select! {
             socket = listener.accept() => socket,
             () = &mut stopped => break,
         };
-        let has_large_buffer = stop.receiver_count() / RECEIVERS_PER_CONNECTION < LARGE_BUFFERS_MAX;
+        let has_large_buffer = Arc::strong_count(&open) <= LARGE_BUFFERS_MAX;
         let head_bytes_max = if has_large_buffer { LARGE_BUFFER_BYTES_MAX } else { BUFFER_BYTES_MAX };
-        tokio::spawn(serve_connection(routes.clone(), context.clone(), socket, head_bytes_max, stop.subscribe()));
+        let served = serve_connection(routes.clone(), context.clone(), socket, head_bytes_max, stop.subscribe());
+        let counted = open.clone();
+        tokio::spawn(served.map(move |()| drop(counted)));
     }
     drop(listener);
     stop.send_replace(());

@@ -74,9 +74,9 @@ fn the_stamp_of_a_column_catalog_changes_only_with_the_catalog() {
         let mut batch = WriteBatch::default();
         change(&mut batch);
         engine.write(batch).unwrap();
-        let is_kept = engine.snapshot().columns_stamp(keyspace) == stamp;
-        assert_eq!(before.columns_stamp(keyspace), stamp.filter(|_| is_kept), "an outdated snapshot has no stamp");
-        is_kept
+        let is_same = engine.snapshot().columns_stamp(keyspace) == stamp;
+        assert_eq!(before.columns_stamp(keyspace), stamp.filter(|_| is_same), "an outdated snapshot has no stamp");
+        is_same
     };
     assert!(write(&|batch| batch.put(Family::Meta, key::state(keyspace), vec![1])));
     assert!(!write(&|batch| batch.put(Family::Meta, key::qualifier(keyspace, "f", "q"), vec![1])));

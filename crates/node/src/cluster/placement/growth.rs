@@ -9,7 +9,7 @@ use std::{
 
 use crate::config::APPLY_THREADS_MIN;
 use galoo_cluster::balance::{ShardStats, split_point};
-use galoo_proto::{ShardId, Token, meta::ShardRecord};
+use galoo_proto::{GameId, ShardId, Token, meta::ShardRecord};
 use tracing::{info, warn};
 
 use crate::{NodeError, Placement, blocking, cluster::replication::OpenShard};
@@ -85,11 +85,14 @@ impl Placement {
         let written = recent.writes().saturating_sub(seen.writes);
         let since = seen.at.replace(Instant::now()).map(|at| at.elapsed()).unwrap_or_default();
         seen.rate = written / since.max(LOOK_EVERY).as_secs();
-        // A group has one apply thread. If it is busy and cores are left, its busier shards answer for all its writes.
+        // A group has one apply thread. Where cores or nodes are left, its busier shards answer for all its writes.
         let group_rate: u64 = group_rates.iter().sum();
         let is_busier = seen.rate * group_rates.len() as u64 >= group_rate;
         let has_cores = self.local.config().apply_threads > APPLY_THREADS_MIN;
-        let writes = if is_busier && has_cores { group_rate.max(seen.rate) } else { seen.rate };
+        let meta = self.local.meta();
+        let has_nodes =
+            meta.game_with_id(GameId(shard.game)).is_some_and(|game| meta.nodes().count() > game.replicas as usize);
+        let writes = if is_busier && (has_cores || has_nodes) { group_rate.max(seen.rate) } else { seen.rate };
         seen.writes = recent.writes();
         seen.busy = if writes > self.local.config().split_writes { seen.busy + 1 } else { 0 };
         if written == 0 && seen.fits {

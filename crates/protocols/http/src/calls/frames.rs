@@ -51,6 +51,10 @@ impl Call {
         Some(calls)
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.head.len() + self.body.len()
+    }
+
     /// Converts the call to a request below the URL path `game`.
     pub(super) fn into_request(self, game: &str, handshake: &HeaderMap) -> Result<Request, ApiError> {
         let invalid = |line: &str| ApiError::invalid(format!("the head of the call has the invalid line {line:?}"));
@@ -73,10 +77,10 @@ impl Call {
         for line in lines {
             // The error omits the value, which may be a secret.
             let (name, value) = line.split_once(':').unwrap_or_default();
-            let known = CALL_HEADERS.iter().find(|known| known.as_str().eq_ignore_ascii_case(name));
+            let allowed = CALL_HEADERS.iter().find(|allowed| allowed.as_str().eq_ignore_ascii_case(name));
             let value = HeaderValue::from_maybe_shared(self.head.slice_ref(value.trim().as_bytes())).ok();
-            let (known, value) = known.zip(value).ok_or_else(|| invalid(&format!("{name}: ...")))?;
-            headers.insert(known, value);
+            let (allowed, value) = allowed.zip(value).ok_or_else(|| invalid(&format!("{name}: ...")))?;
+            headers.insert(allowed, value);
         }
         Ok(request)
     }

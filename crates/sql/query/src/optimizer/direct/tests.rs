@@ -99,7 +99,7 @@ async fn anything_that_needs_a_rule_of_the_dialect_is_planned_as_usual() {
         "SELECT gold AS score FROM players WHERE guild = 1 ORDER BY score",
         "SELECT DISTINCT gold FROM players WHERE guild = 1",
         "SELECT gold FROM players WHERE guild = 1 GROUP BY gold",
-        "SELECT * EXCEPT (gold) FROM players WHERE guild = 1",
+        "SELECT *, gold FROM players WHERE guild = 1",
         "SELECT players.gold FROM players p WHERE guild = 1",
         "SELECT unknown FROM players WHERE guild = 1",
         "SELECT gold FROM players WHERE guild = $1 AND player_id = $1",
