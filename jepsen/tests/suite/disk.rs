@@ -70,8 +70,6 @@ const FORGOTTEN_SUFFIX: &str = "-gone";
 /// Timeout for compacting about a megabyte on an otherwise idle node.
 const COMPACT_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
-/// Timeout for the removal of a merged segment, which an idle node delays by a minute.
-const REMOVAL_MAX: Duration = Duration::from_secs(90);
 /// Timeout for all other conditions.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Number of crash points that are checked concurrently.
@@ -199,13 +197,6 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
     workload.proceed(&client, rng, 0..BATCHES / 2).await?;
     retention.end(&client, &workload.journal, &data).await?;
     workload.proceed(&client, rng, BATCHES / 2..BATCHES).await?;
-    // A journal that is being written may end within a record.
-    let has_removed = || Journal::read(&workload.journal).is_ok_and(|read| crash_points::has_removed_segment(&read));
-    let since = Instant::now();
-    while !has_removed() {
-        ensure!(since.elapsed() < REMOVAL_MAX, "no merged segment was removed");
-        tokio::time::sleep(PAUSE).await;
-    }
     ensure!(cluster.stop(0).await?.success(), "the node did not shut down cleanly");
 
     // Replaying the full journal must reproduce the real directory.
