@@ -163,7 +163,7 @@ class GalooCluster(Cluster):
 
 
 class Galoo(Server):
-    """One or three nodes, with a game of eight shards. `config` is TOML without `[cluster]`.
+    """One or three nodes, with a game that has the default shards and groups. `config` is TOML without `[cluster]`.
 
     The game has a leaderboard unless `leaderboard_mode` is None.
     """
@@ -222,7 +222,7 @@ class Galoo(Server):
         finally:
             self.children = [node.process for node in self.nodes if node.process]
         if is_new:
-            self.command("game", "create", GAME, "--shards", "8", "--replicas", str(len(self.nodes)))
+            self.command("game", "create", GAME, "--replicas", str(len(self.nodes)))
         if is_new and self.leaderboard_mode:
             self.command(
                 "leaderboard", "create", GAME, "scores", "--cell", "stats:score", "--mode", self.leaderboard_mode

@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 
-import { connect } from "../../../sdk/typescript/dist/index.js";
+import { connect } from "../../../sdk/typescript/dist/index.node.js";
 
 // The columns, clients, pools and statement names, which last as long as the process.
 const cache = new Map();
