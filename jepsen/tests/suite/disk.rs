@@ -209,8 +209,21 @@ async fn record(root: &Path, rng: &mut Rng) -> Result<Recording> {
     ensure!(left.len() == real.len() && names.is_empty(), "replay differs from disk in {names:?} of {:?}", left.keys());
 
     cluster.start_again(&[0]).await?;
-    let client = Client::connect(&cluster.grpc(0)).await?;
-    workload.proceed(&client, rng, BATCHES..BATCHES + COMPACT_EVERY).await?;
+    let mut client = Client::connect(&cluster.grpc(0)).await?;
+    let mut next = BATCHES;
+    // A start finds no replaced segment if the merger has removed them just before the stop, so try again then.
+    loop {
+        workload.proceed(&client, rng, next..next + COMPACT_EVERY).await?;
+        next += COMPACT_EVERY;
+        // A journal that is being written may end within a record.
+        let has_removed = Journal::read(&workload.journal).is_ok_and(|read| crash_points::has_removed_segment(&read));
+        if has_removed || next > 2 * BATCHES {
+            break;
+        }
+        ensure!(cluster.stop(0).await?.success(), "the node did not shut down cleanly");
+        cluster.start_again(&[0]).await?;
+        client = Client::connect(&cluster.grpc(0)).await?;
+    }
     workload.check(&client, u64::MAX).await.context("check before any crash")?;
     cluster.kill(&[0]).await?;
     Ok(Recording { journal: Journal::read(&workload.journal)?, workload, retention, begin, stopped })

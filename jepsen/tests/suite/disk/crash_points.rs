@@ -111,6 +111,11 @@ fn name(record: &Record) -> String {
     }
 }
 
+/// Returns whether a starting node has removed the file of a segment that a merge had replaced.
+pub fn has_removed_segment(journal: &Journal) -> bool {
+    journal.records().iter().any(|record| name(record).starts_with("unreferenced segments are removed"))
+}
+
 /// Returns the steps from journal position `begin` on. Each named range in `stretches` forms an additional step.
 pub fn of(journal: &Journal, begin: u64, stretches: &[(&str, Range<u64>)]) -> Steps {
     let mut steps = Steps::new();
