@@ -115,11 +115,16 @@ impl PipeChange {
     }
 }
 
+/// Returns the grammar in which the text of a new alert or schedule is checked.
+fn grammar_of_new(shared: &Shared) -> Grammar {
+    Grammar::of_new(shared.backend.node().is_none_or(|node| crate::backend::has_zoned_times(node)))
+}
+
 /// Plans an alert's query as it will be evaluated: in a new session, without temporary tables or settings. Returns a
 /// warning for each of its properties that no event has yet. Also checks the columns that its templates name.
 async fn check_alert_query(shared: &Shared, identity: &Identity, alert: &Alert) -> Result<Vec<String>, SqlError> {
     let not_a_query = || SqlError::new(sqlstate::SYNTAX_ERROR, "the condition of an alert must be one SELECT query");
-    let parsed = parse::select(&alert.query, Grammar::Current, not_a_query)?.of_alert(Purpose::NewQuery);
+    let parsed = parse::select(&alert.query, grammar_of_new(shared), not_a_query)?.of_alert(Purpose::NewQuery);
     let settings = Arc::new(Mutex::new(Settings::default()));
     let planned = plan::plan(shared, identity, &settings, &parsed, false).await?;
     // An alert runs without a client, so nothing would filter the rows of these tables.

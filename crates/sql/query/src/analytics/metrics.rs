@@ -145,6 +145,10 @@ impl Statement {
         views: &[ViewDefinition],
         request: Request,
     ) -> Result<Self, DefineError> {
+        let provider = context.table_provider("events").await?;
+        if let Request::Create(changes) | Request::Alter(changes) = &request {
+            changes.check_precedence(provider.downcast_ref::<EventsTable>())?;
+        }
         let (changes, is_new) = match request {
             Request::Create(changes) => (changes, true),
             Request::Alter(mut changes) => {
@@ -158,7 +162,6 @@ impl Statement {
             }
             Request::Drop => return Ok(Self::Drop),
         };
-        let provider = context.table_provider("events").await?;
         let mut options = Options::of(&changes, provider.downcast_ref::<EventsTable>())?;
         if basic::exist(rollups) {
             return Ok(Self::Repeat { differing: basic::differing_option(&changes, &options, rollups, views) });

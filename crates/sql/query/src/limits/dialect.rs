@@ -45,12 +45,20 @@ pub enum Grammar {
     Current,
     /// For stored SQL, which must keep its results: `-2^2` is -4, and `~a + 1` is `(~a) + 1`.
     Stored,
+    /// For new text that is stored as it was typed, and loaded as [`Self::Stored`]. A prefix operator that the two
+    /// grammars read differently is an error.
+    Common,
 }
 
 impl Grammar {
     /// Returns the grammar of an alert, a schedule or a saved query, which are stored as they were typed.
     pub fn of_saved(has_zoned_times: bool) -> Self {
         if has_zoned_times { Self::Current } else { Self::Stored }
+    }
+
+    /// Like [`Self::of_saved`], for checking a new text.
+    pub fn of_new(has_zoned_times: bool) -> Self {
+        if has_zoned_times { Self::Current } else { Self::Common }
     }
 }
 
@@ -71,6 +79,7 @@ pub fn parser_of(tokens: Vec<TokenWithSpan>, bytes: usize, grammar: Grammar) -> 
     let dialect = match grammar {
         Grammar::Current => &Bounded(Some(Grammar::Current)),
         Grammar::Stored => &Bounded(Some(Grammar::Stored)),
+        Grammar::Common => &Bounded(Some(Grammar::Common)),
     };
     Ok(with_budget(dialect, tokens::normalize(tokens)?, bytes))
 }
@@ -113,8 +122,8 @@ fn prefix(parser: &mut Parser<'_>, grammar: Grammar) -> Result<Option<Expr>, Par
     // In PostgreSQL, a sign binds more tightly than `^`, and the other operators less tightly than `+`.
     let is_sign = matches!(op, UnaryOperator::Minus | UnaryOperator::Plus);
     let precedence = match (grammar, is_sign) {
-        (Grammar::Current, true) => Precedence::Caret,
-        (Grammar::Current, false) => Precedence::PgOther,
+        (Grammar::Current | Grammar::Common, true) => Precedence::Caret,
+        (Grammar::Current | Grammar::Common, false) => Precedence::PgOther,
         (Grammar::Stored, true) => Precedence::MulDivModOp,
         (Grammar::Stored, false) => Precedence::PlusMinus,
     };
@@ -123,9 +132,17 @@ fn prefix(parser: &mut Parser<'_>, grammar: Grammar) -> Result<Option<Expr>, Par
     let operand = parser.parse_subexpr(PostgreSqlDialect {}.prec_value(precedence))?;
 
     let nested_if = |is_nested: bool, expr: Expr| if is_nested { Expr::Nested(Box::new(expr)) } else { expr };
-    let is_compound = grammar == Grammar::Current && matches!(operand, Expr::BinaryOp { .. });
+    let is_compound = grammar != Grammar::Stored && matches!(operand, Expr::BinaryOp { .. });
+    let is_base = parser.peek_token_ref().token == Token::Caret;
+    let is_product = matches!(
+        operand,
+        Expr::BinaryOp { op: BinaryOperator::Multiply | BinaryOperator::Divide | BinaryOperator::Modulo, .. }
+    );
+    if grammar == Grammar::Common && (is_base || (is_compound && !is_product)) {
+        return Err(ParserError::ParserError(format!("use parentheses to show what the prefix {op} applies to")));
+    }
     let applied = Expr::UnaryOp { op, expr: Box::new(nested_if(has_second_operator || is_compound, operand)) };
-    Ok(Some(nested_if(parser.peek_token_ref().token == Token::Caret, applied)))
+    Ok(Some(nested_if(is_base, applied)))
 }
 
 /// Parses `BETWEEN SYMMETRIC` and `IS JSON`, which sqlparser lacks, and `IS DISTINCT FROM`, whose right operand it

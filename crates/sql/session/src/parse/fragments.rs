@@ -115,6 +115,9 @@ mod tests {
             assert_eq!(is_prefixed(&stored(text)), text == "-n^2", "{text}");
             assert_eq!(Source::new(text).unwrap().tokens().stored_expr().unwrap(), formatted);
             assert_eq!(stored(formatted), expression(text), "{text}");
+            let common = |text: &str| Source::in_grammar(text, Grammar::Common).unwrap().tokens().expr();
+            assert!(common(text).unwrap_err().message.contains("use parentheses"), "{text}");
+            assert_eq!(common(formatted).unwrap(), stored(formatted), "{text}");
         }
         assert!(Source::new("0x10").is_err() && Source::in_grammar("0x10", Grammar::Stored).is_ok());
     }

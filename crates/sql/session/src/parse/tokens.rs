@@ -56,7 +56,7 @@ impl<'a> Source<'a> {
                 [b'0', b'b' | b'B' | b'o' | b'O', b'0'..=b'9' | b'_', ..] | [b'0', b'x' | b'X', ..]
             )
         };
-        if grammar == Grammar::Current && positions.iter().any(has_base) {
+        if grammar != Grammar::Stored && positions.iter().any(has_base) {
             return Err(super::unsupported("a binary, octal or hexadecimal integer").with_hint("write it in decimal"));
         }
         Ok(Self { text, items, positions, grammar })

@@ -5,9 +5,8 @@ use std::sync::{Arc, Mutex};
 use galoo_pgtypes::sqlstate;
 use galoo_proto::pipes::{PipeKind, Schedule, Webhook, pipe::Definition};
 use galoo_query::assumed_types::Purpose;
-use galoo_query::limits::Grammar;
 
-use super::{Action, PipeChange};
+use super::{Action, PipeChange, grammar_of_new};
 use crate::{
     Columns, Shared, SqlError,
     access::{Access, DENIED},
@@ -29,7 +28,7 @@ pub(super) async fn create(
     let owner = owner.ok_or_else(|| SqlError::new(DENIED, "permission denied: a game client cannot own a schedule"))?;
     let now_ms = galoo_node::unix_ms().cast_signed();
     let statements =
-        parse::schedule::statements(&schedule.query, Grammar::Current, now_ms, schedule.webhook.is_some())?;
+        parse::schedule::statements(&schedule.query, grammar_of_new(shared), now_ms, schedule.webhook.is_some())?;
     for statement in &statements {
         Access::admit(identity, &statement.kind).await?;
     }

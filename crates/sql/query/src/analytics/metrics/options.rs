@@ -6,7 +6,7 @@ use arrow::{compute::kernels::cast_utils::parse_interval_month_day_nano, datatyp
 use datafusion::sql::sqlparser::{
     ast::Expr,
     keywords::Keyword,
-    parser::{IsOptional, Parser},
+    parser::{IsOptional, Parser, ParserError},
 };
 use galoo_pgtypes::Zone;
 use galoo_proto::access::{CELL_EDIT_EVENT_TYPE, ROLLBACK_EVENT_TYPE};
@@ -15,6 +15,7 @@ use super::{column, settings::Settings};
 use crate::{
     EventsTable,
     dialect::{syntax, time_bucket},
+    limits,
     rollup::define::DefineError,
 };
 
@@ -167,6 +168,20 @@ impl Changes {
     /// Returns the values that are SQL expressions.
     pub(super) fn expressions(&self) -> Vec<Expr> {
         self.0.values().flatten().filter_map(|value| column::expression(value)).collect()
+    }
+
+    /// Fails if a new expression would be loaded with another meaning than it has in a query.
+    pub(super) fn check_precedence(&self, events: Option<&EventsTable>) -> Result<(), DefineError> {
+        for (name, kind, _) in DECLARATIONS {
+            if let (Kind::Column | Kind::Condition, Some(Some(value))) = (kind, self.0.get(name))
+                && events.is_none_or(|events| events.column(value).is_none())
+                && column::expression(value).is_some()
+            {
+                let tokens = galoo_tokens::tokenize(value).map_err(ParserError::from)?;
+                limits::parser_of(tokens, value.len(), limits::Grammar::Common)?.parse_expr()?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the options that the statement names.

@@ -426,3 +426,17 @@ proptest! {
         prop_assert_eq!(read(&sql), expected);
     }
 }
+
+#[tokio::test]
+async fn an_option_with_an_ambiguous_prefix_operator_is_refused() {
+    let mut world = Fixture::empty();
+    world.append(vec![event("ann", 1, "a", r#"{"n":1}"#)]);
+    let create = |score: &str| format!("CREATE GAME METRICS WITH (score = '{score}')");
+    for score in ["-n^2", "~n + 1", "@n - 1"] {
+        let error = resolve(&world, &create(score)).await.expect_err(score).to_string();
+        assert!(error.contains("use parentheses"), "{error}");
+    }
+    for score in ["(-n)^2", "-n * 2", "@n * 2"] {
+        assert!(resolve(&world, &create(score)).await.is_ok(), "{score}");
+    }
+}
