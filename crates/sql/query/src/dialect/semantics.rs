@@ -51,6 +51,7 @@ use datafusion::{
 };
 use galoo_pgtypes::{Type, Zone};
 
+pub(crate) use self::output::marked_as_stored;
 pub(crate) use self::query_syntax::UsedColumns;
 use self::types::{Scope, SqlType};
 pub use self::{

@@ -226,6 +226,21 @@ impl GameTables {
         Ok(self.create_table(name).await?.filter(is_built_in))
     }
 
+    /// Returns `events` for a direct read of the `used` columns, unless the type of one is doubtful.
+    pub(crate) fn direct_events(&self, used: &UsedColumns) -> Result<Option<Arc<dyn TableProvider>>> {
+        let shards = self.snapshot.shards.clone();
+        if shards.is_empty() || shards.iter().any(|view| view.remote_location().is_some()) {
+            return Ok(None);
+        }
+        let events =
+            EventsTable::new(shards, self.rollups.clone(), self.cache.clone(), &self.layouts, self.partitions)?;
+        let events = events.with_unlisted(|| UsedColumns::named(used.names.iter().cloned(), false))?;
+        if events.type_warnings().iter().any(|(column, _)| used.names.contains(column)) {
+            return Ok(None);
+        }
+        Ok(Some(Arc::new(events)))
+    }
+
     /// Implements [`SchemaProvider::table`].
     fn find_table<'a>(&'a self, name: &'a str) -> TableFuture<'a> {
         Box::pin(self.create_table(name))

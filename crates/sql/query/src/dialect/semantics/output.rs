@@ -10,7 +10,10 @@ use datafusion::{
     error::Result,
     logical_expr::{Expr, LogicalPlan, Projection},
 };
-use galoo_pgtypes::arrow::{SCALE_KEY, TEXT_KEY, TYPE_KEY};
+use galoo_pgtypes::{
+    Type,
+    arrow::{SCALE_KEY, TEXT_KEY, TYPE_KEY},
+};
 
 use super::types::{Relation, SqlType};
 
@@ -40,6 +43,22 @@ pub(super) fn marked(rows: Relation) -> Result<LogicalPlan> {
     });
     let columns = columns.collect();
     Projection::try_new(columns, Arc::new(rows.plan)).map(LogicalPlan::Projection)
+}
+
+/// Like [`marked`], for a plan that only selects columns of a built-in table. `is_document` tells by its position whether
+/// a column is the `properties` of `events`.
+pub(crate) fn marked_as_stored(
+    plan: LogicalPlan,
+    has_zoned_times: bool,
+    is_document: impl Fn(usize) -> bool,
+) -> Result<LogicalPlan> {
+    let types = plan.schema().fields().iter().enumerate().map(|(index, field)| match SqlType::of_field(field) {
+        ty if has_zoned_times && ty.is_milliseconds() => SqlType::new(Type::TimestampTz, ty.arrow),
+        ty if is_document(index) => SqlType { sql: Some(Type::Jsonb), is_sent_as_text: true, ..ty },
+        ty => ty,
+    });
+    let types = types.collect();
+    marked(Relation { plan, types })
 }
 
 /// Removes the projection that records the result types, if the plan has one.

@@ -2,6 +2,8 @@
 //!
 //! The patterns name every field of their nodes, so that a clause that sqlparser gains cannot be ignored.
 
+use std::borrow::Cow;
+
 use datafusion::{
     logical_expr::Operator,
     sql::sqlparser::ast::{
@@ -39,10 +41,12 @@ pub(super) struct SortKey {
 pub(super) enum Test<'a> {
     Compare(Operator, Constant<'a>),
     In(Vec<Constant<'a>>),
+    /// `= ANY ($n)`.
+    InParameter(usize),
 }
 
 pub(super) enum Constant<'a> {
-    Text(&'a str),
+    Text(Cow<'a, str>),
     Integer(i64),
     /// The `n` of `$n`, which is at least 1.
     Parameter(usize),
@@ -200,7 +204,7 @@ fn sort_key(key: &OrderByExpr, qualifier: &str) -> Option<SortKey> {
 fn constant(expr: &Expr) -> Option<Constant<'_>> {
     let Expr::Value(value) = expr else { return None };
     match &value.value {
-        Value::SingleQuotedString(text) => Some(Constant::Text(text)),
+        Value::SingleQuotedString(text) => Some(Constant::Text(text.into())),
         Value::Number(digits, false) => digits.parse().ok().map(Constant::Integer),
         Value::Placeholder(name) => name.strip_prefix('$')?.parse().ok().filter(|n| *n > 0).map(Constant::Parameter),
         _ => None,
@@ -229,8 +233,28 @@ fn conditions<'a>(selection: &'a Expr, qualifier: &str) -> Option<Vec<(String, T
                 let list = list.iter().map(constant).collect::<Option<_>>()?;
                 conditions.push((column(expr, qualifier)?, Test::In(list)));
             }
+            Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, is_some: _ } => {
+                let Constant::Parameter(number) = constant(right)? else { return None };
+                conditions.push((column(left, qualifier)?, Test::InParameter(number)));
+            }
+            Expr::Like { negated: false, any: false, expr, pattern, escape_char: None } => {
+                let Constant::Text(pattern) = constant(pattern)? else { return None };
+                let (start, end) = prefix_range(&pattern)?;
+                for (op, bound) in [(Operator::GtEq, start), (Operator::Lt, end)] {
+                    conditions.push((column(expr, qualifier)?, Test::Compare(op, Constant::Text(bound.into()))));
+                }
+            }
             _ => return None,
         }
     }
     Some(conditions)
+}
+
+/// Returns the range of the texts that match a `LIKE` pattern, if that is a prefix and `%`.
+fn prefix_range(pattern: &str) -> Option<(String, String)> {
+    let prefix = pattern.strip_suffix('%').filter(|prefix| !prefix.contains(['%', '_', '\\']))?;
+    let mut end = prefix.to_owned();
+    let last = end.pop()?;
+    end.push(char::from_u32(u32::from(last) + 1)?);
+    Some((prefix.to_owned(), end))
 }

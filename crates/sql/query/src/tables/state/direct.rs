@@ -1,7 +1,10 @@
 //! The scan of a [direct read](crate::optimizer::direct) of player state.
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
-use datafusion::{error::Result, logical_expr::Expr};
+use datafusion::{
+    error::Result,
+    logical_expr::{BinaryExpr, Expr, Operator},
+};
 use galoo_proto::{Token, overflow, peer::StateScan};
 use galoo_storage::{
     engine::Direction,
@@ -36,9 +39,10 @@ impl StateTable {
         let Some(ids) = ids.filter(|ids| ids.len() <= ROWS_MAX) else { return Ok(None) };
         let scan = self.state_scan(Some(ids), projection, filters)?;
 
-        // With one filter on the player and one on the family, every cell of that family passes.
-        let first = first.filter(|first| !self.by_player && first.column == QUALIFIER && filters.len() == 2);
-        let rows = match first.and_then(|first| self.first_cells(&scan, first).transpose()) {
+        // With one filter on the player and one on the family, every cell within the bounds passes.
+        let bounds: Vec<_> = filters.iter().filter_map(qualifier_bounds).collect();
+        let first = first.filter(|first| first.column == QUALIFIER && filters.len() == 2 + bounds.len());
+        let rows = match self.cells_of_family(&scan, &bounds, first).transpose() {
             Some(row) => vec![row.map_err(external)?],
             None => match self.small_rows(&scan).map_err(external)? {
                 Some(rows) => rows,
@@ -48,9 +52,14 @@ impl StateTable {
         batch(&scan, schema, &rows).map(Some).map_err(external)
     }
 
-    /// Reads the first cells of a scan of one family of one player. Returns `None` for any other scan, and if the cells
-    /// are too large.
-    fn first_cells(&self, scan: &StateScan, first: FirstRows<'_>) -> galoo_storage::Result<Option<RowCells>> {
+    /// Reads the cells within `bounds`, or the `first` of them, for a scan of one family of one player. Returns `None`
+    /// for any other scan, and if the cells are too large.
+    fn cells_of_family(
+        &self,
+        scan: &StateScan,
+        bounds: &[(String, Option<String>)],
+        first: Option<FirstRows<'_>>,
+    ) -> galoo_storage::Result<Option<RowCells>> {
         let players = scan.players.as_ref().map(|players| players.texts.as_slice());
         let families = scan.families.as_ref().map(|families| families.texts.as_slice());
         let (Some([player]), Some([family])) = (players, families) else { return Ok(None) };
@@ -58,10 +67,18 @@ impl StateTable {
         // The table has no cells of an overflow family.
         let Some(view) = view.filter(|_| !overflow::is_family(family)) else { return Ok(None) };
 
-        let direction = if first.ascends { Direction::Forward } else { Direction::Backward };
-        let bounds = PageBounds { after: None, direction, cells_max: first.count, bytes_max: BYTES_MAX };
-        let (cells, has_more) = view.cell_page(player, &Selection::Family(family).into(), &bounds)?;
-        Ok((cells.len() >= first.count || !has_more).then(|| RowCells { player: player.clone(), cells }))
+        let start = bounds.iter().map(|(start, _)| start.as_str()).max().unwrap_or_default();
+        let end = bounds.iter().filter_map(|(_, end)| end.as_deref()).min();
+        if end.is_some_and(|end| end <= start) {
+            return Ok(Some(RowCells { player: player.clone(), cells: Vec::new() }));
+        }
+
+        let direction = if first.is_none_or(|first| first.ascends) { Direction::Forward } else { Direction::Backward };
+        let cells_max = first.map_or(usize::MAX, |first| first.count);
+        let page = PageBounds { after: None, direction, cells_max, bytes_max: BYTES_MAX };
+        let selection = Selection::Range(family, start..end.unwrap_or_default());
+        let (cells, has_more) = view.cell_page(player, &selection.into(), &page)?;
+        Ok((cells.len() >= cells_max || !has_more).then(|| RowCells { player: player.clone(), cells }))
     }
 
     /// Reads the rows of a scan, unless they are too large.
@@ -81,4 +98,20 @@ impl StateTable {
         }
         Ok(Some(rows))
     }
+}
+
+/// Returns the start and the exclusive end of the qualifiers that pass `filter`, if it compares them with a text.
+fn qualifier_bounds(filter: &Expr) -> Option<(String, Option<String>)> {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
+    left.try_as_col().filter(|column| column.name == QUALIFIER)?;
+    let text = right.as_literal()?.try_as_str().flatten()?.to_owned();
+    let next = format!("{text}\0");
+    Some(match op {
+        Operator::Eq => (text, Some(next)),
+        Operator::GtEq => (text, None),
+        Operator::Gt => (next, None),
+        Operator::Lt => (String::new(), Some(text)),
+        Operator::LtEq => (String::new(), Some(next)),
+        _ => return None,
+    })
 }
