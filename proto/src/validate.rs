@@ -356,7 +356,8 @@ fn precondition(condition: &value::Precondition) -> Result<(), Invalid> {
         None => Err(Invalid::Missing { field: "preconditions.test" }),
         Some(Test::Equals(value)) => cell_value(value),
         Some(Test::Within(range)) => bounds("preconditions.within", range.min, range.max),
-        Some(Test::Absent(_) | Test::Exists(_) | Test::Version(_) | Test::LastWrite(_)) => Ok(()),
+        Some(Test::Guard(_)) if !is_of_row => Err(Invalid::Together { fields: "a guard and a cell" }),
+        Some(Test::Absent(_) | Test::Exists(_) | Test::Version(_) | Test::LastWrite(_) | Test::Guard(_)) => Ok(()),
     }
 }
 

@@ -42,6 +42,7 @@ type Player struct {
 	Cursor string // Continues a read with a [Limit]. Empty after the last page.
 
 	version *Version
+	guard   string // For the precondition that these cells are unchanged, if an update has read them.
 }
 
 // Version returns the row's version. Only an unfiltered read of the current state, or one with [RowVersion], has one.
@@ -134,10 +135,13 @@ func (c *Client) GetMany(ctx context.Context, playerIDs []string, options ...Rea
 	if request[perCellField] != nil {
 		return nil, invalid("PerCell is an option of UpdateSelected, not of a read")
 	}
+	withGuard := request[guardField] != nil
+	delete(request, guardField)
 	type response struct {
 		Players []struct {
 			ID      string     `json:"player_id"`
 			Version *Version   `json:"version,string"`
+			Guard   string     `json:"guard"`
 			Cells   []wireCell `json:"cells"`
 			Cursor  string     `json:"cursor"`
 		} `json:"players"`
@@ -145,6 +149,7 @@ func (c *Client) GetMany(ctx context.Context, playerIDs []string, options ...Rea
 	players := make([]Player, len(playerIDs))
 	e := effect{playerID: onlyPlayer(playerIDs, func(id string) string { return id })}
 	e.isPoint = len(playerIDs) <= pointItemsMax
+	e.withGuard = withGuard
 	err := post(ctx, c, readPath, e, request, func(r *response) error {
 		if len(r.Players) != len(players) {
 			return malformed(fmt.Errorf("%d players for %d ids", len(r.Players), len(players)))
@@ -154,7 +159,7 @@ func (c *Client) GetMany(ctx context.Context, playerIDs []string, options ...Rea
 			if err != nil {
 				return malformed(err)
 			}
-			players[i] = Player{ID: p.ID, Cells: cells, Cursor: p.Cursor, version: p.Version}
+			players[i] = Player{ID: p.ID, Cells: cells, Cursor: p.Cursor, version: p.Version, guard: p.Guard}
 		}
 		return nil
 	})

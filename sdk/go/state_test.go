@@ -78,6 +78,7 @@ func TestUpdateAsksForTheRowVersionOnlyWithASelection(t *testing.T) {
 	equal(t, m.lines(), []string{
 		`POST /read {"player_ids":["a"]}`, `POST /read {"family":"f","player_ids":["a"],"with_row_version":true}`,
 	})
+	equal(t, []string{m.header(0, "Galoo-Guard"), m.header(1, "Galoo-Guard")}, []string{"", "1"})
 }
 
 func TestUpdateReadsLargeRowsInPages(t *testing.T) {

@@ -40,6 +40,7 @@ type effect struct {
 	slot         *slot  // The slot of a numbered key, or nil.
 	playerID     string // The player whose leader gets the request. Such a request must be safe to repeat.
 	isPoint      bool   // The request may use a call stream: it is safe to repeat, and its response is small.
+	withGuard    bool   // The read asks for the guards of its players.
 	finalCode    Code   // An error with this code is the write's result, even after an ambiguous attempt.
 	// If not 0, this replaces both of the client's timeouts, because an interrupted attempt makes no progress.
 	timeout time.Duration
@@ -55,6 +56,7 @@ type outgoing struct {
 	isCompressed      bool
 	isStream          bool
 	fitsCallStream    bool
+	withGuard         bool
 }
 
 // exchange is one attempt on one address.
@@ -84,7 +86,7 @@ func post[R any](ctx context.Context, c *Client, path string, e effect, request 
 func roundTrip[R any](
 	ctx context.Context, c *Client, method, path string, e effect, request object, parse func(*R) error,
 ) error {
-	out := outgoing{method: method, path: path, key: e.key}
+	out := outgoing{method: method, path: path, key: e.key, withGuard: e.withGuard}
 	if request != nil {
 		body, err := encodeRequest(request)
 		if err != nil {
@@ -275,6 +277,9 @@ func (c *Client) appendCallHeaders(headers []headerField, out outgoing) []header
 	if out.path == readPath || out.path == transactionsPath {
 		// The client derives both parts from other data. An older server ignores the header and sends them.
 		headers = append(headers, headerField{"galoo-omit", "state, put-values"})
+	}
+	if out.withGuard {
+		headers = append(headers, headerField{"galoo-guard", "1"})
 	}
 	if out.key != "" {
 		headers = append(headers, headerField{"idempotency-key", out.key})

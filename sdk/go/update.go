@@ -20,6 +20,9 @@ var errRowChanged = errors.New("galoo: the row changed while it was read in page
 // perCellField marks a selection with [PerCell]. It is never sent.
 const perCellField = "per_cell"
 
+// guardField marks a read that asks for the guards of its players. It is sent as a header.
+const guardField = "with_guard"
+
 // PerCell makes only a change of the selected cell a conflict in [Client.UpdateSelected]. The rest of the selection
 // must be exactly [Family] and [Qualifier]. A plain read refuses this option.
 func PerCell() ReadOption { return func(o object) { o[perCellField] = true } }
@@ -38,7 +41,7 @@ func (c *Client) Update(ctx context.Context, playerIDs []string, decide func(pla
 	return c.UpdateSelected(ctx, playerIDs, nil, decide)
 }
 
-// UpdateSelected is like [Client.Update], but reads only the selected cells. A change of any cell of a player is still
+// UpdateSelected is like [Client.Update], but reads only the selected cells. A write to any cell of a player is still
 // a conflict, unless the selection has [PerCell]. It must not contain [AsOf], [Versions] or [Cursor].
 func (c *Client) UpdateSelected(
 	ctx context.Context, playerIDs []string, selection []ReadOption, decide func(players []Player, tx *Tx) error,
@@ -84,6 +87,10 @@ func (c *Client) UpdateSelected(
 				tx.Player(player.ID).IfVersion(family, qualifier, cell.Version)
 				continue
 			}
+			if player.guard != "" {
+				tx.Player(player.ID).require(object{"op": "guard", "guard": player.guard})
+				continue
+			}
 			version, ok := player.Version()
 			if !ok {
 				return malformed(fmt.Errorf("player %q has no row version", player.ID))
@@ -115,7 +122,12 @@ func (c *Client) UpdateSelected(
 func (c *Client) readForUpdate(
 	ctx context.Context, playerIDs []string, selection []ReadOption, hasLimit bool,
 ) (players []Player, isSnapshot bool, err error) {
-	players, err = c.GetMany(ctx, playerIDs, selection...)
+	withGuard := func(o object) {
+		if o["with_row_version"] != nil {
+			o[guardField] = true
+		}
+	}
+	players, err = c.GetMany(ctx, playerIDs, append(slices.Clip(selection), withGuard)...)
 	tooLarge, ok := errors.AsType[*Error](err)
 	// The error has no code of its own.
 	if !ok || !strings.Contains(tooLarge.Message, "the response limit is") {

@@ -22,6 +22,8 @@ pub struct Player {
     pub cells: Vec<Cell>,
     /// Continues a read with a [limit](Selection::limit). `None` after the last page.
     pub cursor: Option<String>,
+    /// The precondition that these cells are unchanged, if an update has read them.
+    pub(super) guard: Option<proto::RowGuard>,
 }
 
 /// One version of a cell.
@@ -76,6 +78,7 @@ impl Player {
             version: player.row_version,
             cells: player.cells.into_iter().map(Cell::from_proto).collect(),
             cursor: non_empty(player.cursor),
+            guard: player.guard,
         }
     }
 }
@@ -190,8 +193,8 @@ impl Game {
         // One player's read goes to the shard's leader, on the call stream.
         if let [player_id] = player_ids.as_slice() {
             let request = GetRequest { player_id: player_id.clone(), ..of_each };
-            let GetResponse { cells, row_version, cursor } = self.client.get_page(request).await?;
-            let player = PlayerCells { player_id: player_id.clone(), cells, row_version, cursor };
+            let GetResponse { cells, row_version, cursor, guard } = self.client.get_page(request).await?;
+            let player = PlayerCells { player_id: player_id.clone(), cells, row_version, cursor, guard };
             return Ok(vec![Player::from_proto(player)]);
         }
 

@@ -2,6 +2,7 @@
 
 use futures::FutureExt;
 use galoo_proto::{
+    data::GetRequest,
     limits::ROW_CELLS_MAX,
     value::{Precondition, precondition::Test},
 };
@@ -41,6 +42,9 @@ impl<'a> Scope<'a> {
 
     /// Returns the precondition that this part of the player is still as it was read.
     fn unchanged(self, player: &Player) -> Result<Precondition> {
+        if let Some(guard) = player.guard {
+            return Ok(Precondition { test: Some(Test::Guard(guard)), ..Precondition::default() });
+        }
         let (family, qualifier, version) = match self {
             Self::Row => ("", "", player.version.ok_or(crate::Error::Malformed("GetMany returned no row version"))?),
             // The read returned only this cell. An absent or expired cell has version 0.
@@ -84,7 +88,7 @@ impl Game {
         self.update_selected(player_ids, Selection::row(), decide).await
     }
 
-    /// Like [`Game::update`], but reads only the selected cells. A change of any cell of a row is still a conflict.
+    /// Like [`Game::update`], but reads only the selected cells. A write to any cell of a row is still a conflict.
     pub async fn update_selected<T, E: From<Error>>(
         &self,
         player_ids: &[impl AsRef<str>],
@@ -160,7 +164,9 @@ impl Game {
 
     /// Reads the players of an update. Returns `None` if a row changed between two of its pages.
     async fn read_for_update(&self, player_ids: &[String], selection: &Selection) -> Result<Option<Rows>> {
-        match self.read_ids(player_ids.to_vec(), selection.clone()).await {
+        // A whole row needs no guard, because its version costs no more than its cells.
+        let with_guard = selection.0.with_row_version && !selection.0.is_of_current_row();
+        match self.read_ids(player_ids.to_vec(), Selection(GetRequest { with_guard, ..selection.0.clone() })).await {
             Ok(players) => return Ok(Some(Rows { players, is_snapshot: true })),
             Err(error) if error.to_string().contains(RESPONSE_TOO_LARGE) => {}
             Err(error) => return Err(error),
@@ -236,7 +242,8 @@ mod tests {
 
     #[test]
     fn every_player_that_was_read_is_guarded_once() {
-        let player = |id: &str| Player { id: id.to_owned(), version: Some(7), cells: Vec::new(), cursor: None };
+        let player =
+            |id: &str| Player { id: id.to_owned(), version: Some(7), cells: Vec::new(), cursor: None, guard: None };
         let mut writes = vec![Write::new("cid"), Write::new("ann"), Write::new("ann")];
         let players = [player("ann"), player("bob"), player("ann")];
         let guarded = guard(&mut writes, &players, Scope::Row).expect("versions");

@@ -68,6 +68,7 @@ export declare class Row {
 }
 /** A player's state at one instant. An unknown player has no cells. */
 export declare class Player extends Row {
+    #private;
     /** The version of the whole row, "0" if it is absent. Undefined after a partial read without `withRowVersion`. */
     readonly version: string | undefined;
     /** Continues a read with a `limit`. Undefined after the last page. */
@@ -78,4 +79,4 @@ export type Players<Ids extends readonly string[]> = {
     -readonly [Index in keyof Ids]: Player;
 };
 /** Implements `Game.getMany`. */
-export declare function read<const Ids extends readonly string[]>(transport: Transport, playerIds: Ids, options: ReadOptions): Promise<Players<Ids>>;
+export declare function read<const Ids extends readonly string[]>(transport: Transport, playerIds: Ids, options: ReadOptions, withGuard?: boolean): Promise<Players<Ids>>;

@@ -50,11 +50,17 @@ export class Player extends Row {
     version;
     /** Continues a read with a `limit`. Undefined after the last page. */
     cursor;
+    #guard;
     /** @internal */
-    constructor(playerId, cells, version, cursor) {
+    constructor(playerId, cells, version, cursor, guard) {
         super(playerId, cells);
         this.version = version;
         this.cursor = cursor;
+        this.#guard = guard;
+    }
+    /** @internal For the precondition that these cells are unchanged, if an update has read them. */
+    get guard() {
+        return this.#guard;
     }
 }
 function stateOf(cells) {
@@ -75,11 +81,11 @@ function addMember(object, name, value) {
         Object.defineProperty(object, name, { value, writable: true, enumerable: true, configurable: true });
     return value;
 }
-function decodePlayer({ player_id: playerId, cells, version, cursor }) {
-    return new Player(playerId, cells.map(decodeCell), version ?? undefined, cursor ?? undefined);
+function decodePlayer({ player_id: playerId, cells, version, cursor, guard }) {
+    return new Player(playerId, cells.map(decodeCell), version ?? undefined, cursor ?? undefined, guard);
 }
 /** Implements `Game.getMany`. */
-export async function read(transport, playerIds, options) {
+export async function read(transport, playerIds, options, withGuard = false) {
     checkOptions(options, ...SELECTION, "asOfMs", "versions", "cursor", "withRowVersion");
     const count = playerIds.length;
     if (count === 0)
@@ -99,7 +105,8 @@ export async function read(transport, playerIds, options) {
         with_row_version: unlessFalse(options.withRowVersion),
     });
     const isPoint = count <= POINT_READ_PLAYERS_MAX;
-    const request = { path: "read", body, headers: OMIT_COPIES, playerId: onlyPlayer(playerIds), isPoint };
+    const headers = withGuard ? { ...OMIT_COPIES, "Galoo-Guard": "1" } : OMIT_COPIES;
+    const request = { path: "read", body, headers, playerId: onlyPlayer(playerIds), isPoint };
     return transport.json(request, options, ({ players }) => {
         if (players.length !== count)
             throw new TypeError(`${players.length} players for ${count} ids`);

@@ -88,6 +88,10 @@ export class PlayerWrite {
     requireVersion(version, ...[family, qualifier]) {
         return this.#require({ op: "version", family, qualifier, version });
     }
+    /** @internal Requires that the cells that were read with `guard` are unchanged. */
+    requireGuard(guard) {
+        return this.#require({ op: "guard", guard });
+    }
     /** Stores an event of the player if the transaction commits. The default time is the server's clock. */
     event(eventType, properties, options = {}) {
         checkFields("the options", options, ["eventTimeMs"]);

@@ -4,7 +4,7 @@ import { type Exemptions, Writes } from "./transactions.js";
 import { type CallOptions, type Transport } from "./transport.js";
 /**
  * Options of `Game.update`. The time limits apply to each read and each commit. With a selection, the decision sees
- * only those cells, but a change of any cell of the row is still a conflict, unless `perCell` is set.
+ * only those cells, but a write to any cell of the row is still a conflict, unless `perCell` is set.
  */
 export interface UpdateOptions extends CallOptions, Exemptions, CellSelection {
     /** The maximum number of attempts, after which a conflict fails with `aborted`. Default: 100. */

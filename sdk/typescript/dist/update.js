@@ -23,10 +23,14 @@ export async function update(transport, playerIds, decide, options) {
         if (!reading)
             continue;
         const guards = new Writes();
-        for (const { playerId, version, cells } of reading.players) {
+        for (const { playerId, version, cells, guard } of reading.players) {
             if (cell) {
                 // The read returned only this cell. An absent or expired cell has version 0.
                 guards.player(playerId).requireVersion(cells[0]?.version ?? "0", ...cell);
+                continue;
+            }
+            if (guard !== undefined) {
+                guards.player(playerId).requireGuard(guard);
                 continue;
             }
             if (version === undefined)
@@ -74,7 +78,8 @@ async function readWithVersions(transport, playerIds, options, perCell) {
     try {
         // A read of the whole row has its version anyway, also on a server that does not know the option.
         const withRowVersion = !perCell && selectedFields(options).length > 0;
-        return { players: await read(transport, playerIds, { ...options, withRowVersion }), isSnapshot: true };
+        const players = await read(transport, playerIds, { ...options, withRowVersion }, withRowVersion);
+        return { players, isSnapshot: true };
     }
     catch (error) {
         // The error has no code of its own.
@@ -108,5 +113,5 @@ async function readInPages(transport, playerId, options) {
             return undefined;
         cells = cells.concat(page.cells);
     }
-    return new Player(playerId, cells, version, undefined);
+    return new Player(playerId, cells, version);
 }

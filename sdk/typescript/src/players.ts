@@ -68,6 +68,7 @@ export interface WireCell {
 interface WirePlayer {
   player_id: string;
   version?: string | null;
+  guard?: string;
   cells: WireCell[];
   cursor?: string | null;
 }
@@ -115,12 +116,19 @@ export class Player extends Row {
   readonly version: string | undefined;
   /** Continues a read with a `limit`. Undefined after the last page. */
   readonly cursor: string | undefined;
+  readonly #guard: string | undefined;
 
   /** @internal */
-  constructor(playerId: string, cells: readonly Cell[], version: string | undefined, cursor: string | undefined) {
+  constructor(playerId: string, cells: readonly Cell[], version?: string, cursor?: string, guard?: string) {
     super(playerId, cells);
     this.version = version;
     this.cursor = cursor;
+    this.#guard = guard;
+  }
+
+  /** @internal For the precondition that these cells are unchanged, if an update has read them. */
+  get guard(): string | undefined {
+    return this.#guard;
   }
 }
 
@@ -141,8 +149,8 @@ function addMember<T>(object: Record<string, T>, name: string, value: T): T {
   return value;
 }
 
-function decodePlayer({ player_id: playerId, cells, version, cursor }: WirePlayer): Player {
-  return new Player(playerId, cells.map(decodeCell), version ?? undefined, cursor ?? undefined);
+function decodePlayer({ player_id: playerId, cells, version, cursor, guard }: WirePlayer): Player {
+  return new Player(playerId, cells.map(decodeCell), version ?? undefined, cursor ?? undefined, guard);
 }
 
 /** One player per id. A tuple of ids gives a tuple of players. */
@@ -153,6 +161,7 @@ export async function read<const Ids extends readonly string[]>(
   transport: Transport,
   playerIds: Ids,
   options: ReadOptions,
+  withGuard = false,
 ): Promise<Players<Ids>> {
   checkOptions(options, ...SELECTION, "asOfMs", "versions", "cursor", "withRowVersion");
   const count = playerIds.length;
@@ -172,7 +181,8 @@ export async function read<const Ids extends readonly string[]>(
     with_row_version: unlessFalse(options.withRowVersion),
   });
   const isPoint = count <= POINT_READ_PLAYERS_MAX;
-  const request = { path: "read", body, headers: OMIT_COPIES, playerId: onlyPlayer(playerIds), isPoint };
+  const headers = withGuard ? { ...OMIT_COPIES, "Galoo-Guard": "1" } : OMIT_COPIES;
+  const request = { path: "read", body, headers, playerId: onlyPlayer(playerIds), isPoint };
   return transport.json(request, options, ({ players }: { players: WirePlayer[] }) => {
     if (players.length !== count) throw new TypeError(`${players.length} players for ${count} ids`);
     return players.map(decodePlayer) as Players<Ids>;

@@ -179,6 +179,11 @@ export class PlayerWrite {
     return this.#require({ op: "version", family, qualifier, version });
   }
 
+  /** @internal Requires that the cells that were read with `guard` are unchanged. */
+  requireGuard(guard: string): this {
+    return this.#require({ op: "guard", guard });
+  }
+
   /** Stores an event of the player if the transaction commits. The default time is the server's clock. */
   event(eventType: string, properties?: JsonObject, options: { readonly eventTimeMs?: number | undefined } = {}): this {
     checkFields("the options", options, ["eventTimeMs"]);

@@ -12,7 +12,7 @@ const PAGE_CELLS = 100_000;
 
 /**
  * Options of `Game.update`. The time limits apply to each read and each commit. With a selection, the decision sees
- * only those cells, but a change of any cell of the row is still a conflict, unless `perCell` is set.
+ * only those cells, but a write to any cell of the row is still a conflict, unless `perCell` is set.
  */
 export interface UpdateOptions extends CallOptions, Exemptions, CellSelection {
   /** The maximum number of attempts, after which a conflict fails with `aborted`. Default: 100. */
@@ -47,10 +47,14 @@ export async function update<const Ids extends readonly string[], T>(
     if (!reading) continue;
 
     const guards = new Writes();
-    for (const { playerId, version, cells } of reading.players) {
+    for (const { playerId, version, cells, guard } of reading.players) {
       if (cell) {
         // The read returned only this cell. An absent or expired cell has version 0.
         guards.player(playerId).requireVersion(cells[0]?.version ?? "0", ...cell);
+        continue;
+      }
+      if (guard !== undefined) {
+        guards.player(playerId).requireGuard(guard);
         continue;
       }
       if (version === undefined) throw new GalooError("internal", `the read of player ${playerId} has no row version`);
@@ -103,7 +107,8 @@ async function readWithVersions(
   try {
     // A read of the whole row has its version anyway, also on a server that does not know the option.
     const withRowVersion = !perCell && selectedFields(options).length > 0;
-    return { players: await read(transport, playerIds, { ...options, withRowVersion }), isSnapshot: true };
+    const players = await read(transport, playerIds, { ...options, withRowVersion }, withRowVersion);
+    return { players, isSnapshot: true };
   } catch (error) {
     // The error has no code of its own.
     if (!(error instanceof GalooError) || !error.message.includes("the response limit is")) throw error;
@@ -134,5 +139,5 @@ async function readInPages(transport: Transport, playerId: string, options: Read
     if (page.version !== version) return undefined;
     cells = cells.concat(page.cells);
   }
-  return new Player(playerId, cells, version, undefined);
+  return new Player(playerId, cells, version);
 }

@@ -171,5 +171,57 @@ def groups(binary):
         expect_equal(api.sql("SELECT count(*), min(gold), max(gold) FROM players"), [[30, rounds, rounds]], "the gold")
 
 
+def guards(binary):
+    """A guard fails after a write or the expiry of a cell that was read, and outlasts other expiries."""
+    with one_node(binary) as (_, api):
+
+        def put(cell, **options):
+            api.call("POST", "players/ann/mutate", {"mutations": [mutations("put", {cell: 1})[0] | options]})
+
+        def read(family):
+            body = {"player_ids": ["ann"], "family": family, "with_row_version": True}
+            return api.call("POST", "read", body, headers={"Galoo-Guard": "1"})["players"][0]
+
+        def status(player, **cell):
+            condition = {"op": "guard", "guard": player["guard"], **cell}
+            return api.send("POST", "players/ann/mutate", {"preconditions": [condition]}).status_code
+
+        absent = read("w")
+        put("w:gold")
+        expect_equal(status(absent), 409, "the guard of an absent row")
+        put("buffs:long", ttl_ms=3_600_000)
+        put("buffs:short", ttl_ms=3_000)
+        wallet, buffs = read("w"), read("buffs")
+        wait_until(lambda: "short" not in read("buffs")["state"]["buffs"], "the expiry")
+        has_seen = "short" in buffs["state"]["buffs"]
+        expect_equal([status(wallet), status(buffs)], [200, 409 if has_seen else 200], "the guards after an expiry")
+        expect_equal(status(wallet, family="w", qualifier="gold"), 400, "a guard on a cell")
+        put("mail:new")
+        expect_equal(status(wallet), 409, "the guard after a write")
+
+
+def long_lists(binary):
+    """A repeated key returns the lists of its first result, although it has not stored them."""
+    with one_node(binary) as (cluster, api):
+
+        def append(key, *lines):
+            appends = [mutations("append", {"chat:lines": line})[0] for line in lines]
+            writes = [{"player_id": "bank", "mutations": mutations("increment", {"w:gold": 1})}]
+            writes.append({"player_id": "room", "mutations": appends})
+            return api.call("POST", "transactions", {"writes": writes}, headers={"Idempotency-Key": key})
+
+        requests = [("short", "a"), ("long", "b" * 2_000), ("two", "c", "d"), ("last", "e")]
+        firsts = [append(*request) for request in requests]
+        for request, first in zip(requests, firsts, strict=True):
+            expect_equal(append(*request), first | {"duplicate": True}, request[0])
+        api.call("POST", "players/room/mutate", {"mutations": [{"op": "delete_row"}]})
+        expect_equal(append(*requests[1])["results"], firsts[1]["results"], "the result after a deletion")
+
+        cluster.cli("forget", "--game", "g", "room")
+        expect_equal(
+            [result["values"] for result in append(*requests[1])["results"]], [[2], [None]], "after an erasure"
+        )
+
+
 if __name__ == "__main__":
-    run_scenarios(calls, access, compact_rows, numbered_keys, groups)
+    run_scenarios(guards, long_lists, calls, access, compact_rows, numbered_keys, groups)

@@ -30,3 +30,13 @@ fn a_numbered_key_takes_effect_once() {
 fn a_game_starts_in_one_group_and_spreads_when_a_node_joins() {
     run("groups");
 }
+
+#[test]
+fn a_guard_ignores_the_expiry_of_cells_that_were_not_read() {
+    run("guards");
+}
+
+#[test]
+fn a_repeated_key_reads_its_long_lists_from_the_history() {
+    run("long_lists");
+}

@@ -16,7 +16,7 @@ use galoo_proto::{
     Hlc,
     limits::LIST_BYTES_MAX,
     state::exact_integer,
-    value::{IntRange, ListAppend, Mutation, Value, mutation::Change, precondition::Test, value::Kind},
+    value::{IntRange, ListAppend, Mutation, RowGuard, Value, mutation::Change, precondition::Test, value::Kind},
 };
 use serde_json::value::RawValue;
 
@@ -190,7 +190,9 @@ pub(crate) fn failure(test: Option<&Test>, value: Option<&Value>, version: u64, 
         }
         None | Some(Test::Absent(_)) => (version != 0).then(|| worded(format, "already exists", "is there")),
         Some(Test::Exists(_)) => (version == 0).then(|| worded(format, "does not exist", "is not there")),
-        Some(Test::Version(expected) | Test::LastWrite(expected)) => (version != *expected).then(|| {
+        Some(
+            Test::Version(expected) | Test::LastWrite(expected) | Test::Guard(RowGuard { last_write: expected, .. }),
+        ) => (version != *expected).then(|| {
             if format >= 12 {
                 format!("has version {version}, not {expected}")
             } else {

@@ -44,7 +44,8 @@ impl ApplyBatch {
         };
         if self.format < 13
             || header.expires_first > self.hlc
-            || !of_row.all(|condition| matches!(condition.test, Some(Test::LastWrite(_) | Test::Exists(_))))
+            || !of_row
+                .all(|condition| matches!(condition.test, Some(Test::LastWrite(_) | Test::Guard(_) | Test::Exists(_))))
             || is_sampled()
         {
             return Ok(false);

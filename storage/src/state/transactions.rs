@@ -473,7 +473,8 @@ impl ApplyBatch {
                 return Ok(Err(rejected(Reason::RowTooLarge, limit, detail)));
             }
 
-            let result = PlayerResult { player: *player, computed: evaluated.computed(write) };
+            let long_lists = if self.format >= 14 { evaluated.long_lists(write, self.hlc) } else { Vec::new() };
+            let result = PlayerResult { player: *player, computed: evaluated.computed(write), long_lists };
             result_bytes += result.encoded_len();
             if let Some(rejection) = check_result_bytes(result_bytes) {
                 return Ok(Err(rejection));

@@ -6,7 +6,7 @@ use galoo_proto::{
         CommitTransaction, Committed, Lock, MoveGcTime, PrepareTransaction, Rejection, ResolveTransaction,
         TransactionId, TransactionPart, rejection::Reason,
     },
-    value::{Invariant, Invariants, PlayerWrite},
+    value::{Invariant, Invariants, PlayerWrite, RowGuard},
 };
 use galoo_storage::view::PageBounds;
 
@@ -172,6 +172,9 @@ fn an_expiry_changes_the_version_of_its_row() {
         assert!(!holds(&mut world, Test::Version(written)));
         assert!(holds(&mut world, Test::Version(expired)));
         assert!(holds(&mut world, Test::LastWrite(written)));
+        for (expires_ms, expected) in [(0, true), (1_020, true), (1_003, false)] {
+            assert_eq!(holds(&mut world, Test::Guard(RowGuard { last_write: written, expires_ms })), expected);
+        }
         world.apply(Body::MoveGcTime(MoveGcTime { to: Hlc::from_millis(1_004).0 }));
         world.engine.flush().expect("flushes");
         world.shard.persisted().expect("reads");

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use galoo_cluster::router::Game;
 use galoo_proto::{
-    ShardId, Token,
+    ClusterVersion, ShardId, Token,
     data::{GetRequest, GetResponse, PlayerCells},
     limits::CELLS_PAGE_BYTES_MAX,
     validate,
-    value::Cell,
+    value::{Cell, RowGuard},
 };
 use galoo_storage::{
     engine::Direction,
@@ -23,9 +23,26 @@ use prost::Message;
 use super::views::{check_response_size, is_barrier_valid, query};
 use crate::{NodeError, Reads, blocking, cluster::replication::OpenShard, dispatcher::forward::Barrier};
 
-/// Returns the version of a player's row, if the request asks for it or reads all its current cells.
-pub(crate) fn row_version(view: &View, player: &str, request: &GetRequest) -> Result<Option<u64>, NodeError> {
-    Ok(if request.is_of_current_row() || request.with_row_version { Some(view.row_version(player)?.0) } else { None })
+/// Returns `cells` of a player with the row's version, if the request asks for it or reads all its current cells.
+pub(crate) fn with_version(
+    view: &View,
+    player: &str,
+    request: &GetRequest,
+    cells: Vec<Cell>,
+) -> Result<PlayerCells, NodeError> {
+    let has_guards = view.state().version >= ClusterVersion::V5.shard_format();
+    let guard = if request.with_row_version && request.with_guard && has_guards {
+        let expires_ms = cells.iter().map(|cell| cell.expires_ms).filter(|at| *at > 0).min().unwrap_or(0);
+        Some(RowGuard { last_write: view.last_write_version(player)?, expires_ms })
+    } else {
+        None
+    };
+    let row_version = match guard {
+        Some(guard) => Some(guard.last_write),
+        None if request.is_of_current_row() || request.with_row_version => Some(view.row_version(player)?.0),
+        None => None,
+    };
+    Ok(PlayerCells { player_id: player.to_owned(), cells, row_version, guard, cursor: String::new() })
 }
 
 /// Returns whether a read needs neither a page nor a version for which it may have to scan unselected cells.
@@ -41,7 +58,7 @@ pub(crate) fn read_cells(view: &View, player: &str, request: &GetRequest) -> Res
         (view.cells(player, &query(request))?, String::new())
     };
     check_response_size(cells.iter().map(Message::encoded_len).sum())?;
-    Ok(PlayerCells { player_id: player.to_owned(), cells, row_version: row_version(view, player, request)?, cursor })
+    Ok(PlayerCells { cursor, ..with_version(view, player, request, cells)? })
 }
 
 /// Returns a page of a player's cells, and the cursor of the next page, which is empty if there is none.
@@ -69,8 +86,9 @@ impl Reads {
     /// Like [`Self::get`], with the cursor and the row's version.
     pub async fn get_page(self: &Arc<Self>, request: &GetRequest) -> Result<GetResponse, NodeError> {
         validate::get(request)?;
-        let PlayerCells { cells, row_version, cursor, .. } = self.read_player(request, &request.player_id).await?;
-        Ok(GetResponse { cells, row_version, cursor })
+        let PlayerCells { cells, row_version, cursor, guard, .. } =
+            self.read_player(request, &request.player_id).await?;
+        Ok(GetResponse { cells, row_version, cursor, guard })
     }
 
     /// Like [`Self::get`], for the only player of a validated `GetMany` request.
@@ -146,8 +164,7 @@ impl Reads {
         if is_plain(request)
             && let Some(cells) = view.try_cells(player, &query(request))?
         {
-            let row_version = row_version(&view, player, request)?;
-            return Ok(PlayerCells { cells, row_version, ..PlayerCells::default() });
+            return with_version(&view, player, request, cells);
         }
 
         let request = request.clone();

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     Node, NodeError, blocking,
     reads::{
-        cells::{read_cells, row_version},
+        cells::{read_cells, with_version},
         rows::RowConsistency,
         views::{check_response_size, query},
     },
@@ -168,9 +168,7 @@ async fn read_views(
                 let ids: Vec<&str> = indexes.iter().map(|index| player_ids[*index].as_str()).collect();
                 if is_batched {
                     for (index, cells) in indexes.iter().zip(view.cells_of_many(&ids, &query)?) {
-                        let player_id = player_ids[*index].clone();
-                        let row_version = row_version(view, &player_id, &of_each)?;
-                        players[*index] = PlayerCells { player_id, cells, row_version, cursor: String::new() };
+                        players[*index] = with_version(view, &player_ids[*index], &of_each, cells)?;
                     }
                 } else {
                     players[indexes[0]] = read_cells(view, ids[0], &of_each)?;

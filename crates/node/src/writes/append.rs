@@ -555,7 +555,7 @@ impl Writes {
         validate::change(&request)?;
         check_json(&request.mutations)?;
         refuse_server_fields(&request.mutations)?;
-        self.check_conditions(&request.mutations)?;
+        self.check_conditions(&request.preconditions, &request.mutations)?;
         check_batch(request.producer.as_ref())?;
         self.check_registration(&game, request.producer.as_ref())?;
 

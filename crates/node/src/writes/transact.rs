@@ -11,7 +11,7 @@ use galoo_proto::{
     command::{Mutated, Rejection, command::Body, outcome, rejection::Reason},
     data::{MutateRequest, TransactRequest, Transacted},
     validate::{self, Invalid},
-    value::{Event, Mutation, PlayerWrite, mutation::Change},
+    value::{Event, Mutation, PlayerWrite, Precondition, mutation::Change, precondition::Test},
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -50,8 +50,13 @@ fn mark_as_maintenance(mutation: &mut Mutation, version: ClusterVersion) {
     }
 }
 
+fn has_guard(preconditions: &[Precondition]) -> bool {
+    preconditions.iter().any(|condition| matches!(condition.test, Some(Test::Guard(_))))
+}
+
 impl Writes {
-    /// Changes several players of a game, all or nothing.
+    /// Changes several players of a game, all or nothing. The result of a repeated key lacks its
+    /// [long lists](crate::service::ChangedLists).
     pub async fn transact(
         self: &Arc<Self>,
         request: TransactRequest,
@@ -115,12 +120,19 @@ impl Writes {
         }))
     }
 
-    /// Fails if a put has a condition that a replica of an earlier release would ignore.
-    pub(super) fn check_conditions(&self, mutations: &[Mutation]) -> Result<(), NodeError> {
-        match mutations.iter().any(Mutation::is_conditional) {
-            true => self.local.require_version(ClusterVersion::V5, "a put with if_absent or unless_erased"),
-            false => Ok(()),
+    /// Fails if a write has a condition that a replica of an earlier release would ignore or misread.
+    pub(super) fn check_conditions(
+        &self,
+        preconditions: &[Precondition],
+        mutations: &[Mutation],
+    ) -> Result<(), NodeError> {
+        if has_guard(preconditions) {
+            self.local.require_version(ClusterVersion::V5, "a guard")?;
         }
+        if mutations.iter().any(Mutation::is_conditional) {
+            self.local.require_version(ClusterVersion::V5, "a put with if_absent or unless_erased")?;
+        }
+        Ok(())
     }
 
     async fn run_transaction(
@@ -142,10 +154,10 @@ impl Writes {
         // This comes before the events get default times, which differ between retries.
         let version = self.local.cluster_version();
         let numbered = idempotency::of_numbered(&request);
-        if numbered.is_some() && version < ClusterVersion::V5 {
-            // A client numbers its keys only after some node has reported the version, so this node is about to learn
-            // it.
-            let reason = DriverError::NotReady("a numbered key needs cluster version 5");
+        let has_guards = || request.writes.iter().any(|write| has_guard(&write.preconditions));
+        if version < ClusterVersion::V5 && (numbered.is_some() || has_guards()) {
+            // A client uses these only after some node has reported the version, so this node is about to learn it.
+            let reason = DriverError::NotReady("a numbered key or a guard needs cluster version 5");
             return Err(NodeError::Unavailable { shard: game.shards.at(0).0, reason });
         }
         let key = match sequence {
@@ -156,7 +168,7 @@ impl Writes {
         let set_key = has_set_keys.then(|| idempotency::of_player_set(&request)).flatten();
         for write in &mut request.writes {
             check_json(&write.mutations)?;
-            self.check_conditions(&write.mutations)?;
+            self.check_conditions(&write.preconditions, &write.mutations)?;
             if !is_rollback {
                 refuse_server_fields(&write.mutations)?;
             }

@@ -10,7 +10,7 @@ use axum::{
 };
 use galoo_node::{
     access::{Action, Client, DataRequest, only_player},
-    service::{RequestContext, end_of_millisecond},
+    service::{ChangedLists, RequestContext, end_of_millisecond},
 };
 use galoo_proto::{
     command::Rejection,
@@ -50,7 +50,9 @@ pub(crate) fn routes() -> Routes {
                 .returns::<Player<'_>>("The player. An unknown player has no cells.")
         })
         .post("/v1/games/{game}/read", read_many, |route| {
+            let guard = "With `with_row_version`, returns each player's `guard` from cluster version 5 on.";
             omitting(route.named("readPlayers", "Read several players at one instant"))
+                .header("Galoo-Guard", guard, json!({"type": "string"}))
                 .accepts::<ReadJson>(&[
                     r#"{"player_ids": ["ann", "bob", 42]}"#,
                     r#"{"player_ids": ["ann"], "limit": 1, "reverse": true, "with_row_version": true}"#,
@@ -230,7 +232,9 @@ async fn read_many(
     let Path(game) = path?;
     let post = Post::accept_role_or_token(&context, &game, Action::Read, request).await?;
     let given: ReadJson = json::parse(&post.body)?;
-    let of_each = given.selection(game)?;
+    // It is a header because a node of an earlier release ignores that, whereas it would refuse an unknown field.
+    let with_guard = post.headers.contains_key("galoo-guard");
+    let of_each = GetRequest { with_guard, ..given.selection(game)? };
     let omit = Omit::parse(&post.headers)?;
     let has_limit = given.limit.is_some();
     let player_ids = given.player_ids.convert("player_ids", |id| Ok(id.0))?;
@@ -263,9 +267,13 @@ async fn commit(
         omitted.extend(mutations.map(|mutation| matches!(mutation.change, Some(Change::Put(_)))));
     }
 
+    let lists = ChangedLists::of_transaction(&request);
     let outcome = node.writes().transact_stamped(request, node.clock().cluster_time_ms().cast_signed()).await;
     let mut outcome = outcome.map_err(|error| ApiError::of_write(error, key.is_some()))?;
     if let Ok(transacted) = &mut outcome {
+        if transacted.duplicate {
+            Box::pin(lists.restore_transacted(&context.service, transacted)).await.map_err(ApiError::of_read)?;
+        }
         let values = transacted.results.iter_mut().flat_map(|result| &mut result.values);
         for (value, is_omitted) in values.zip(omitted) {
             if is_omitted {

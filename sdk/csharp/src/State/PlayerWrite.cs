@@ -137,6 +137,8 @@ public sealed class PlayerWrite
         { "events", _events.Count > 0 ? Value.Array(_events) : Value.Null },
     };
 
+    internal PlayerWrite RequireGuard(string guard) => Add(_preconditions, OnRow("guard").Set("guard", guard));
+
     private static Fields OnRow(string op) => new() { { "op", op } };
 
     // Without these checks, a null would turn a precondition on a cell into one on the row.

@@ -61,7 +61,11 @@ public sealed class PlayerState : Row
     internal PlayerState(Value json) : this(
         json["player_id"].AsString(),
         json["cells"].ToList(cell => new Cell(cell)),
-        json["version"].IsNull ? null : json["version"].AsVersion()) => Cursor = json["cursor"].StringOrNull();
+        json["version"].IsNull ? null : json["version"].AsVersion())
+    {
+        Cursor = json["cursor"].StringOrNull();
+        Guard = json["guard"].StringOrNull();
+    }
 
     internal PlayerState(string playerId, IReadOnlyList<Cell> cells, ulong? version) : base(playerId, cells) =>
         Version = version;
@@ -71,6 +75,9 @@ public sealed class PlayerState : Row
 
     /// <summary>Continues a read with a limit. Null after the last page.</summary>
     public string? Cursor { get; }
+
+    /// <summary>For the precondition that these cells are unchanged, if an update has read them.</summary>
+    internal string? Guard { get; }
 }
 
 /// <summary>Selects cells of a row: a family, and in it one qualifier, a prefix or a range.</summary>
@@ -147,10 +154,11 @@ public sealed partial class GalooClient
         ReadAsync([.. playerIds], options?.ToFields() ?? [], cancellationToken);
 
     private async Task<IReadOnlyList<PlayerState>> ReadAsync(
-        string[] ids, Fields options, CancellationToken cancellation)
+        string[] ids, Fields options, CancellationToken cancellation, bool withGuard = false)
     {
         if (ids.Length == 0) return [];
         var call = new Call("POST", "/read", new Fields { { "player_ids", Wire.Strings(ids) }, options });
+        if (withGuard) call.Headers["Galoo-Guard"] = "1";
         return await _endpoint.SendAsync(call.WithoutCopies().ForPlayers(ids), Parse, cancellation).On(Transport);
 
         IReadOnlyList<PlayerState> Parse(Value response)

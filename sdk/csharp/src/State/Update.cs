@@ -61,6 +61,11 @@ public sealed partial class GalooClient
                     writes.Player(player.PlayerId).RequireVersion(family, qualifier, version);
                     continue;
                 }
+                if (player.Guard is { } guard)
+                {
+                    writes.Player(player.PlayerId).RequireGuard(guard);
+                    continue;
+                }
                 writes.Player(player.PlayerId).RequireVersion(
                     player.Version ?? throw new GalooException("the server returned no row version", "internal"));
             }
@@ -124,8 +129,9 @@ public sealed partial class GalooClient
         try
         {
             var fields = selection.ToFields();
-            fields.Add("with_row_version", fields.Any() && !selection.PerCell);
-            return (await ReadAsync(ids, fields, cancellation).On(Transport), true);
+            var withRowVersion = fields.Any() && !selection.PerCell;
+            fields.Add("with_row_version", withRowVersion);
+            return (await ReadAsync(ids, fields, cancellation, withGuard: withRowVersion).On(Transport), true);
         }
         catch (GalooException error) when (error.Message.Contains("the response limit is", StringComparison.Ordinal))
         {

@@ -139,7 +139,7 @@ class AsyncGame:
         `attempts` conflicts, the last `Rejected` is raised. An exception from `decide` writes nothing. `decide`
         may be a coroutine function.
 
-        With a selection such as `family`, `decide` sees only those cells, but a change of any cell is still a conflict.
+        With a selection such as `family`, `decide` sees only those cells, but a write to any cell is still a conflict.
         With `per_cell`, the selection must be exactly `family` and `qualifier`, and only a change of that cell is one.
         """
         marked = _state.marks(source, sink, sources, sinks)

@@ -16,6 +16,7 @@ _OMIT = {"Galoo-Omit": "state, put-values"}
 # An older server ignores this header too, and sends `cells`.
 COMPACT = {"Galoo-Compact": "1"}
 _READ_HEADERS = _OMIT | COMPACT
+_GUARDED_READ_HEADERS = _READ_HEADERS | {"Galoo-Guard": "1"}
 # A row's maximum number of cells, so that only its size ends a page.
 _PAGE_CELLS = 100_000
 _WIRE_NAMES = {"from_qualifier": "from", "to_qualifier": "to"}
@@ -127,7 +128,9 @@ def commit(endpoint: Endpoint, writes: Writes, key: str | None, marked: dict[str
     return endpoint.send("POST", "/transactions", body, parse, key=key, headers=_OMIT, player_id=player_id)
 
 
-def read(endpoint: Endpoint, player_ids: Iterable[str], options: Mapping[str, object]) -> Operation[list[Player]]:
+def read(
+    endpoint: Endpoint, player_ids: Iterable[str], options: Mapping[str, object], with_guard: bool = False
+) -> Operation[list[Player]]:
     """Reads players at one instant. `options` are `ReadOptions`."""
     ids = strings("player_ids", player_ids)
     if not ids:
@@ -139,7 +142,8 @@ def read(endpoint: Endpoint, player_ids: Iterable[str], options: Mapping[str, ob
             request[_WIRE_NAMES.get(name, name)] = value
     player_id = ids[0] if len(ids) == 1 else only_player(ids)
     body = dumps(request)
-    return (yield from endpoint.send("POST", "/read", body, _players, headers=_READ_HEADERS, player_id=player_id))
+    headers = _GUARDED_READ_HEADERS if with_guard else _READ_HEADERS
+    return (yield from endpoint.send("POST", "/read", body, _players, headers=headers, player_id=player_id))
 
 
 def _read_in_pages(endpoint: Endpoint, player_id: str, selection: Mapping[str, object]) -> Operation[Player | None]:
@@ -163,8 +167,9 @@ def _read_for_update(
 ) -> Operation[tuple[list[Player] | None, bool]]:
     """Returns the players with their versions, or None after a conflict, and whether they are of one instant."""
     with_row_version = bool(selection) and not per_cell
+    options = {**selection, "with_row_version": with_row_version}
     try:
-        return (yield from read(endpoint, ids, {**selection, "with_row_version": with_row_version})), True
+        return (yield from read(endpoint, ids, options, with_guard=with_row_version)), True
     except GalooError as error:
         # The error has no code of its own.
         if "the response limit is" not in error.message:
@@ -222,6 +227,8 @@ def update(
             if cell is not None:
                 # The read returned only this cell. An absent or expired cell has version 0.
                 writes.player(player.player_id).require_version(player.cells[0].version if player.cells else 0, *cell)
+            elif guard := getattr(player, "_wire", {}).get("guard"):
+                writes.player(player.player_id)._add("preconditions", {"op": "guard", "guard": guard})
             elif player.version is None:
                 raise GalooError("the server returned no row version", code="internal")
             else:

@@ -56,6 +56,8 @@ export class NodeCallStreams {
         const omit = headers?.["Galoo-Omit"];
         if (omit !== undefined)
             head += `\ngaloo-omit: ${omit}`;
+        if (headers?.["Galoo-Guard"] !== undefined)
+            head += "\ngaloo-guard: 1";
         return head.length > HEAD_BYTES_MAX ? undefined : target.stream.start(head, body);
     }
     #addTarget(name) {

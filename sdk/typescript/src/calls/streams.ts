@@ -73,6 +73,7 @@ export class NodeCallStreams implements CallStreams {
     if (key !== undefined) head += `\nidempotency-key: ${key}`;
     const omit = headers?.["Galoo-Omit"];
     if (omit !== undefined) head += `\ngaloo-omit: ${omit}`;
+    if (headers?.["Galoo-Guard"] !== undefined) head += "\ngaloo-guard: 1";
     return head.length > HEAD_BYTES_MAX ? undefined : target.stream.start(head, body);
   }
 

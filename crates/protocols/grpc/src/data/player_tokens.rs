@@ -73,7 +73,7 @@ mod tests {
         (
             "GetRequest",
             "game player_id family qualifier qualifier_prefix qualifiers as_of versions limit reverse cursor \
-             with_row_version",
+             with_row_version with_guard",
         ),
         ("MutateRequest", "game producer player_id preconditions mutations events omit_put_values"),
         (
@@ -83,7 +83,7 @@ mod tests {
              restored_from_ms is_maintenance restored_entries uses_own_expiry if_absent unless_erased",
         ),
         ("PlayerWrite", "player_id preconditions mutations events"),
-        ("Precondition", "family qualifier equals absent exists version last_write within"),
+        ("Precondition", "family qualifier equals absent exists version last_write guard within"),
         ("TransactRequest", "game writes idempotency_key source sink sources sinks omit_put_values is_maintenance"),
         ("WatchRequest", "game player_ids families cursor start until_now limit"),
     ];

@@ -14,8 +14,9 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::{body::SMALL_BYTES_MAX, error::ApiError};
 
 /// The headers that a call may have. `Host` is not among them, because it guards against DNS rebinding.
-static CALL_HEADERS: [HeaderName; 4] = [
+static CALL_HEADERS: [HeaderName; 5] = [
     header::AUTHORIZATION,
+    HeaderName::from_static("galoo-guard"),
     HeaderName::from_static("galoo-omit"),
     HeaderName::from_static("idempotency-key"),
     HeaderName::from_static("traceparent"),

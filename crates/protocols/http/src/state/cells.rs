@@ -75,6 +75,9 @@ pub(super) struct Player<'a> {
     /// The row's version. Present only in a read of the whole current row, or with `with_row_version`.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<Version>,
+    /// The argument of the precondition `guard`. Present only with `Galoo-Guard`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    guard: Option<String>,
     state: StateJson<'a>,
     cells: &'a [CellJson<'a>],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,6 +95,7 @@ impl<'a> Player<'a> {
         Self {
             player_id: &player.player_id,
             version: player.row_version.map(Version),
+            guard: player.guard.map(|guard| format!("{}@{}", guard.last_write, guard.expires_ms)),
             state: StateJson(if omit.state && versions.is_none() { &[] } else { cells }),
             cells: if omit.cells || versions.is_some() { &[] } else { cells },
             versions,

@@ -9,7 +9,10 @@ use galoo_proto::{
         BATCH_EVENTS_MAX, EVENT_TIME_MS_END, EXPIRES_AT_MS_MIN, FAMILY_BYTES_MAX, INVARIANTS_MAX, MUTATIONS_MAX,
         QUALIFIER_BYTES_MAX, TRANSACTION_WRITES_MAX, TTL_MS_MAX,
     },
-    value::{IntRange, ListAppend, Mutation, PlayerWrite, Precondition, Value, mutation::Change, precondition::Test},
+    value::{
+        IntRange, ListAppend, Mutation, PlayerWrite, Precondition, RowGuard, Value, mutation::Change,
+        precondition::Test,
+    },
 };
 use schemars::{JsonSchema, Schema};
 use serde::Deserialize;
@@ -142,6 +145,9 @@ struct PreconditionJson<'a> {
     value: Option<Given<'a>>,
     #[schemars(with = "Option<Version>")]
     version: Option<String>,
+    /// A player's `guard` from a read.
+    #[schemars(regex(pattern = "^[0-9]{1,19}@[0-9]{1,19}$"))]
+    guard: Option<String>,
     #[serde(default, deserialize_with = "value::integer")]
     min: Option<i64>,
     #[serde(default, deserialize_with = "value::integer")]
@@ -156,6 +162,7 @@ enum PreconditionOp {
     Absent,
     Exists,
     Version,
+    Guard,
     Within,
 }
 
@@ -179,6 +186,7 @@ fn precondition_forms(schema: &mut Schema) {
         .or("WithinPrecondition", &["within"], &cell, &["min", "max"])
         .or("PresencePrecondition", &["absent", "exists"], &[], &cell)
         .or("VersionPrecondition", &["version"], &["version"], &cell)
+        .or("GuardPrecondition", &["guard"], &["guard"], &[])
         .discriminate();
 }
 
@@ -302,9 +310,22 @@ fn precondition(mut given: PreconditionJson<'_>) -> Result<Precondition, ApiErro
             let version = given.version.take().and_then(|text| text.parse::<u64>().ok());
             Test::Version(version.ok_or_else(|| ApiError::invalid("version must be a string of decimal digits"))?)
         }
+        PreconditionOp::Guard => {
+            let parse = |text: String| {
+                let (last_write, expires_ms) = text.split_once('@')?;
+                Some(RowGuard { last_write: last_write.parse().ok()?, expires_ms: expires_ms.parse().ok()? })
+            };
+            let guard = given.guard.take().and_then(parse);
+            Test::Guard(guard.ok_or_else(|| ApiError::invalid("guard must be the text that a read has returned"))?)
+        }
         PreconditionOp::Within => Test::Within(IntRange { min: given.min.take(), max: given.max.take() }),
     };
-    let others = [("version", given.version.is_some()), ("min", given.min.is_some()), ("max", given.max.is_some())];
+    let others = [
+        ("version", given.version.is_some()),
+        ("guard", given.guard.is_some()),
+        ("min", given.min.is_some()),
+        ("max", given.max.is_some()),
+    ];
     check_unused(given.value, &others)?;
     let (family, qualifier) = (given.family.unwrap_or_default(), given.qualifier.unwrap_or_default());
     Ok(Precondition { family, qualifier, test: Some(test) })
