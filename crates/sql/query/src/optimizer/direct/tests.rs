@@ -168,7 +168,8 @@ async fn the_events_of_a_player_have_the_columns_and_rows_of_the_usual_plan() {
         "SELECT n FROM events e WHERE player_id = 'p1' AND event_type = 'b' ORDER BY event_time, seq LIMIT 2 OFFSET 1",
     ] {
         let plan = direct(&world, sql, &[]).await.expect(sql);
-        let usual = Fixture::plan(&session, sql).await.unwrap();
+        let statement = crate::limits::parser(sql).unwrap().parse_statement().unwrap();
+        let usual = semantics::plan(&session, statement).await.unwrap();
         assert_eq!(plan.schema().as_arrow(), usual.schema().as_arrow(), "{sql}");
         assert!(read(&session, &plan).unwrap().is_none(), "{sql}");
         let physical = crate::optimizer::fast_path::physical_plan(&session, &plan).await.unwrap();
