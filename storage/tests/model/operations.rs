@@ -6,7 +6,7 @@ use galoo_proto::{
         CommitTransaction, Committed, Lock, MoveGcTime, PrepareTransaction, Rejection, ResolveTransaction,
         TransactionId, TransactionPart, rejection::Reason,
     },
-    value::{Invariant, Invariants, PlayerWrite, RowGuard},
+    value::{Invariant, Invariants, ListAppend, PlayerWrite, RowGuard},
 };
 use galoo_storage::view::PageBounds;
 
@@ -306,4 +306,24 @@ fn operation_formats_match_their_golden_bytes() {
         applied.map(|(command, outcome)| format!("{} {}", hex::encode(command), hex::encode(outcome.encode_to_vec()))),
     );
     expect_lines("operations.txt", &lines);
+}
+
+#[test]
+fn the_outcome_of_a_key_keeps_a_long_list_before_format_14() {
+    let line = "x".repeat(2_000);
+    let list = json(&format!("[\"{line}\"]"));
+    for (version, stored) in [(13, list.clone()), (14, Value::default())] {
+        let dir = tempfile::tempdir().expect("directory");
+        let mut world = new_world(dir.path());
+        let append = ListAppend { value: Some(Value { kind: Some(Kind::String(line.clone())) }), elements_max: 0 };
+        let mut keyed = transaction(None, vec![of("chat", Change::Append(append))]);
+        keyed.part.as_mut().expect("a part").idempotency = Some(galoo_proto::command::Idempotency::default());
+        for (index, expected) in [(1, &list), (2, &stored)] {
+            let body = Some(Body::CommitTransaction(keyed.clone()));
+            let command = Command { version, hlc: Hlc::from_millis(index * 1_000).0, body };
+            let applied = only_outcome(world.shard.apply(index, &[&command.encode_to_vec()]).expect("applies"));
+            let Some(outcome::Result::Committed(committed)) = applied.result else { panic!("{applied:?}") };
+            assert_eq!((committed.duplicate, &committed.results[0].computed[0]), (index == 2, expected));
+        }
+    }
 }
