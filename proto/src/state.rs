@@ -3,7 +3,7 @@
 use crate::{
     changes::RETENTION_MS_DEFAULT,
     data::GetRequest,
-    value::{Cell, FamilyDefinition, Mutation, PutResult, Value, ValueKind, mutation::Change, value::Kind},
+    value::{Cell, FamilyDefinition, Mutation, PutResult, Value, ValueKind, value::Kind},
 };
 
 /// 2^53. From here on, a float may be the rounded form of several integers.
@@ -18,11 +18,6 @@ impl Mutation {
     /// Returns whether the mutation has a condition of its own, so that its response is a [`PutResult`].
     pub fn is_conditional(&self) -> bool {
         self.if_absent || self.unless_erased
-    }
-
-    /// Returns whether the mutation changes an element of a list or a set, so that its response is the entire list.
-    pub fn changes_list(&self) -> bool {
-        matches!(self.change, Some(Change::Append(_) | Change::SetAdd(_) | Change::SetRemove(_)))
     }
 }
 

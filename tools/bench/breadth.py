@@ -24,6 +24,7 @@ median misses its limit.
 
 import argparse
 import contextlib
+import json
 import math
 import random
 import re
@@ -130,6 +131,8 @@ def check(stage: Stage, measurement: Measurement) -> None:
 
 def sample(stage: Stage, case: Case, side: Side, seconds: float, first: int, rate: float) -> tuple[float, float]:
     """Returns the case's quantity and the server's CPU time per call, from one run. The server must be running."""
+    if case.quantity is Quantity.RESULT_SIZE:
+        return len(json.dumps(stage.request(side, count=1, first=first)["results"])), math.nan
     report = stage.run(side, clients=case.clients, seconds=seconds, first=first, rate=rate)
     match case.quantity:
         case Quantity.RATE:

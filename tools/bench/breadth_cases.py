@@ -460,6 +460,17 @@ def flat_update() -> Case:
     return replace(wide, name=f"{wide.name}/wide-over-narrow", reference=narrow, check=None)
 
 
+def flat_outcome() -> Case:
+    """Compares the stored outcomes of appends to a long and a short list, which a repeated key returns."""
+    case = timed("python", "long-list-append", FLAT_LIMIT)
+    long, short = (
+        replace(case.galoo, call={**commit(step("append", name, "$2", max_elements=length)), "is_repeated": True})
+        for name, length in (("chat:lines", CHAT_LINES), ("chat:last", 1))
+    )
+    name = "python/list-append-outcome/long-over-short"
+    return replace(case, name=name, galoo=long, reference=short, check=None, quantity=Quantity.RESULT_SIZE)
+
+
 HEADLINES = [
     # This case comes first, because its warm-up fills the caches for the other reads.
     rate("go", "read", 1),
@@ -482,6 +493,7 @@ HEADLINES = [
     trades_at_half_load(4),
     hot_trades(0.7),
     flat_update(),
+    flat_outcome(),
     *(pipelined(command, 10) for command in (SET, INCR, EVAL)),
     rate("go", "read", 0.8, nodes=3),
     rate("go", "write", 1.1, nodes=3),

@@ -23,6 +23,7 @@ class Quantity(Enum):
     # The reciprocal of the rate.
     TIME_PER_CALL = "ms/call"
     RATE = "calls/s"
+    RESULT_SIZE = "bytes"
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 SOURCES = Path(__file__).resolve().parents[2] / "storage/src"
 # Raise this only together with a golden replay of the old behaviour.
-EXPECTED = 33
+EXPECTED = 32
 # A comparison of `format`, or a range pattern that ends at a named format.
 FORMAT_TEST = re.compile(r"\bformat (?:[<>]=?|[=!]=) |\.\.=?\w*SINCE_FORMAT\b")
 

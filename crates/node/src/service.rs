@@ -5,7 +5,6 @@
 
 pub(crate) mod append_stream;
 mod call_metrics;
-mod changed_lists;
 mod edit;
 mod forget;
 mod get_many;
@@ -18,7 +17,6 @@ pub(crate) mod scan;
 pub use self::{
     append_stream::AppendStream,
     call_metrics::{CallOutcome, record_call},
-    changed_lists::ChangedLists,
     routing::{RequestContext, Route, Service},
     scan::{Pages, filter::storage_filter},
 };

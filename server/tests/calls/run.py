@@ -201,8 +201,8 @@ def guards(binary):
 
 
 def long_lists(binary):
-    """A repeated key returns the lists of its first result, although it has not stored them."""
-    with one_node(binary) as (cluster, api):
+    """A repeated key returns the lists of its first result."""
+    with one_node(binary) as (_, api):
 
         def append(key, *lines):
             appends = [mutations("append", {"chat:lines": line})[0] for line in lines]
@@ -216,11 +216,6 @@ def long_lists(binary):
             expect_equal(append(*request), first | {"duplicate": True}, request[0])
         api.call("POST", "players/room/mutate", {"mutations": [{"op": "delete_row"}]})
         expect_equal(append(*requests[1])["results"], firsts[1]["results"], "the result after a deletion")
-
-        cluster.cli("forget", "--game", "g", "room")
-        expect_equal(
-            [result["values"] for result in append(*requests[1])["results"]], [[2], [None]], "after an erasure"
-        )
 
 
 if __name__ == "__main__":

@@ -37,6 +37,6 @@ fn a_guard_ignores_the_expiry_of_cells_that_were_not_read() {
 }
 
 #[test]
-fn a_repeated_key_reads_its_long_lists_from_the_history() {
+fn a_repeated_key_returns_the_lists_of_its_first_result() {
     run("long_lists");
 }

@@ -41,9 +41,6 @@ use crate::{
     shard::{apply_batch::ApplyBatch, rejected},
 };
 
-/// The size above which the outcome of an idempotency key omits a list or a set. Replicas must agree on it.
-const LONG_LIST_BYTES: usize = 1 << 10;
-
 /// The working copy of a cell during the evaluation of a command.
 #[derive(Default)]
 struct Draft {
@@ -239,22 +236,6 @@ impl EvaluatedWrite {
         all.filter(|((mutation, _), _)| is_computed(mutation))
             .map(|((_, value), effect)| effect.put_result.map_or_else(|| value.clone(), Value::from))
             .collect()
-    }
-
-    /// Returns the positions among the [computed](Self::computed) values of the long lists that no later mutation of
-    /// `write` replaces, so that a read at the commit timestamp returns them.
-    pub(super) fn long_lists(&self, write: &PlayerWrite, now: Hlc) -> Vec<u32> {
-        let is_long_list = |&(index, mutation): &(usize, &Mutation)| {
-            let replaces = |later: &Mutation| {
-                is_delete(later) || (later.family == mutation.family && later.qualifier == mutation.qualifier)
-            };
-            mutation.changes_list()
-                && self.values[index].encoded_len() > LONG_LIST_BYTES
-                && self.effects[index].expires > now
-                && !write.mutations[index + 1..].iter().any(replaces)
-        };
-        let computed = write.mutations.iter().enumerate().filter(|(_, mutation)| is_computed(mutation));
-        (0..).zip(computed).filter(|(_, computed)| is_long_list(computed)).map(|(position, _)| position).collect()
     }
 
     /// Returns `write`, from which this was evaluated, in the form in which an intent stores it.

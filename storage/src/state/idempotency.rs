@@ -29,19 +29,6 @@ pub(super) fn key_conflict() -> Outcome {
     rejected(Reason::KeyConflict, 0, "the idempotency key was already used for a different request".to_owned())
 }
 
-/// Returns an outcome without the lists that the node can read from the history of their cells.
-fn without_long_lists(outcome: &Outcome) -> Outcome {
-    let mut stored = outcome.clone();
-    if let Some(outcome::Result::Committed(committed)) = &mut stored.result {
-        for result in &mut committed.results {
-            for position in &result.long_lists {
-                result.computed[*position as usize].kind = None;
-            }
-        }
-    }
-    stored
-}
-
 impl ApplyBatch {
     /// Returns the row of a key that was used within the window.
     fn stored_outcome(&self, idempotency: Idempotency) -> Result<Option<KeyOutcome>> {
@@ -92,7 +79,7 @@ impl ApplyBatch {
         let first = KeyOutcome {
             stored_at: self.hlc.0,
             content_hash: idempotency.content_hash,
-            outcome: Some(without_long_lists(outcome)),
+            outcome: Some(outcome.clone()),
             sequence: idempotency.sequence,
         };
         let slice = self.key_slice();

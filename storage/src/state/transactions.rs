@@ -473,8 +473,7 @@ impl ApplyBatch {
                 return Ok(Err(rejected(Reason::RowTooLarge, limit, detail)));
             }
 
-            let long_lists = if self.format >= 14 { evaluated.long_lists(write, self.hlc) } else { Vec::new() };
-            let result = PlayerResult { player: *player, computed: evaluated.computed(write), long_lists };
+            let result = PlayerResult { player: *player, computed: evaluated.computed(write) };
             result_bytes += result.encoded_len();
             if let Some(rejection) = check_result_bytes(result_bytes) {
                 return Ok(Err(rejection));

@@ -309,21 +309,21 @@ fn operation_formats_match_their_golden_bytes() {
 }
 
 #[test]
-fn the_outcome_of_a_key_keeps_a_long_list_before_format_14() {
+fn the_outcome_of_a_key_keeps_a_long_list() {
     let line = "x".repeat(2_000);
     let list = json(&format!("[\"{line}\"]"));
-    for (version, stored) in [(13, list.clone()), (14, Value::default())] {
+    for version in [13, 14] {
         let dir = tempfile::tempdir().expect("directory");
         let mut world = new_world(dir.path());
         let append = ListAppend { value: Some(Value { kind: Some(Kind::String(line.clone())) }), elements_max: 0 };
         let mut keyed = transaction(None, vec![of("chat", Change::Append(append))]);
         keyed.part.as_mut().expect("a part").idempotency = Some(galoo_proto::command::Idempotency::default());
-        for (index, expected) in [(1, &list), (2, &stored)] {
+        for index in [1, 2] {
             let body = Some(Body::CommitTransaction(keyed.clone()));
             let command = Command { version, hlc: Hlc::from_millis(index * 1_000).0, body };
             let applied = only_outcome(world.shard.apply(index, &[&command.encode_to_vec()]).expect("applies"));
             let Some(outcome::Result::Committed(committed)) = applied.result else { panic!("{applied:?}") };
-            assert_eq!((committed.duplicate, &committed.results[0].computed[0]), (index == 2, expected));
+            assert_eq!((committed.duplicate, &committed.results[0].computed[0]), (index == 2, &list));
         }
     }
 }

@@ -22,6 +22,7 @@ import re
 import subprocess
 import sys
 import time
+import uuid
 from collections.abc import Callable, Sequence
 from functools import cache
 from itertools import islice
@@ -86,18 +87,24 @@ def bound_step(step: Json) -> Callable[[galoo.PlayerWrite, Sequence[Any]], objec
 
 
 def commit_call(game: galoo.Game, call: Json) -> Call:
+    """With `is_repeated`, the call commits twice with one key, and returns the outcome that the server has stored."""
     writes = [(bound(write["player"]), [bound_step(step) for step in write["steps"]]) for write in call["writes"]]
 
-    def commit(arguments: Sequence[Any]) -> object:
+    def commit(arguments: Sequence[Any], key: str | None = None) -> object:
         tx = game.transaction()
         for players, steps in writes:
             for player in as_list(players(arguments)):
                 write = tx.player(player)
                 for step in steps:
                     step(write, arguments)
-        return tx.commit().results
+        return tx.commit(key=key).results
 
-    return commit
+    def repeat(arguments: Sequence[Any]) -> object:
+        key = uuid.uuid4().hex
+        commit(arguments, key)
+        return commit(arguments, key)
+
+    return repeat if call.get("is_repeated") else commit
 
 
 def update_call(game: galoo.Game, call: Json) -> Call:

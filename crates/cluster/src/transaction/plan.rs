@@ -182,7 +182,7 @@ impl Plan {
     pub(super) fn repeated(&self, first: &Mutated) -> Committed {
         let values = self.writes[0].mutations.iter().zip(&first.values);
         let computed = values.filter(|(mutation, _)| is_computed(mutation)).map(|(_, value)| value.clone()).collect();
-        let results = vec![PlayerResult { player: 0, computed, long_lists: Vec::new() }];
+        let results = vec![PlayerResult { player: 0, computed }];
         Committed { version: first.version, results, duplicate: true, first_seq: first.first_seq }
     }
 

@@ -55,8 +55,7 @@ fn has_guard(preconditions: &[Precondition]) -> bool {
 }
 
 impl Writes {
-    /// Changes several players of a game, all or nothing. The result of a repeated key lacks its
-    /// [long lists](crate::service::ChangedLists).
+    /// Changes several players of a game, all or nothing.
     pub async fn transact(
         self: &Arc<Self>,
         request: TransactRequest,

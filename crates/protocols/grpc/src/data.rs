@@ -16,8 +16,8 @@ use galoo_node::{
     NodeError,
     access::{Action, AuditEntry, Client, PlayerToken},
     service::{
-        AppendOptions, AppendStream, CallOutcome, ChangedLists, Pages, PartResult, RequestContext, Service, Watcher,
-        batch_rejection, record_call,
+        AppendOptions, AppendStream, CallOutcome, Pages, PartResult, RequestContext, Service, Watcher, batch_rejection,
+        record_call,
     },
 };
 use galoo_operations::check_writable;
@@ -87,7 +87,6 @@ impl DataService {
         check_writable(&request.game)?;
 
         let omitted = OmittedValues::of_mutation(&mut request);
-        let lists = ChangedLists::of(&request.game, [(request.player_id.as_str(), request.mutations.as_slice())]);
         let result = match key {
             None => self.0.node()?.writes().mutate(request).await?,
             Some(key) => Box::pin(self.0.node()?.writes().mutate_once(request, &key)).await?,
@@ -96,9 +95,6 @@ impl DataService {
         // A rejection, such as a failed precondition, is a regular response and not an error status.
         let result = match result {
             Ok(mut mutated) => {
-                if mutated.duplicate {
-                    Box::pin(lists.restore(&self.0, mutated.version, mutated.values.iter_mut().collect())).await?;
-                }
                 omitted.clear(mutated.values.iter_mut());
                 mutate_response::Result::Mutated(mutated)
             }
@@ -113,12 +109,8 @@ impl DataService {
         check_writable(&request.game)?;
 
         let omitted = OmittedValues::of_transaction(&mut request);
-        let lists = ChangedLists::of_transaction(&request);
         let result = match self.0.node()?.writes().transact(request).await? {
             Ok(mut committed) => {
-                if committed.duplicate {
-                    Box::pin(lists.restore_transacted(&self.0, &mut committed)).await?;
-                }
                 omitted.clear(committed.results.iter_mut().flat_map(|result| &mut result.values));
                 transact_response::Result::Committed(committed)
             }

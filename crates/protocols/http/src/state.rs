@@ -10,7 +10,7 @@ use axum::{
 };
 use galoo_node::{
     access::{Action, Client, DataRequest, only_player},
-    service::{ChangedLists, RequestContext, end_of_millisecond},
+    service::{RequestContext, end_of_millisecond},
 };
 use galoo_proto::{
     command::Rejection,
@@ -267,13 +267,9 @@ async fn commit(
         omitted.extend(mutations.map(|mutation| matches!(mutation.change, Some(Change::Put(_)))));
     }
 
-    let lists = ChangedLists::of_transaction(&request);
     let outcome = node.writes().transact_stamped(request, node.clock().cluster_time_ms().cast_signed()).await;
     let mut outcome = outcome.map_err(|error| ApiError::of_write(error, key.is_some()))?;
     if let Ok(transacted) = &mut outcome {
-        if transacted.duplicate {
-            Box::pin(lists.restore_transacted(&context.service, transacted)).await.map_err(ApiError::of_read)?;
-        }
         let values = transacted.results.iter_mut().flat_map(|result| &mut result.values);
         for (value, is_omitted) in values.zip(omitted) {
             if is_omitted {
