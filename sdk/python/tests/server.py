@@ -77,6 +77,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(status)
         if status in (200, 409) and (route := self.server.route(seen)):
             self.send_header("Galoo-Route", route)
+        if self.server.numbered_keys is not None:
+            self.send_header("Galoo-Numbered-Keys", self.server.numbered_keys)
         if isinstance(body, Gzipped):
             self.send_header("Content-Encoding", "gzip")
         self.end_headers()
@@ -103,14 +105,15 @@ class Case(unittest.IsolatedAsyncioTestCase):
         # Blocking calls would otherwise be reported as slow callbacks.
         asyncio.get_running_loop().set_debug(False)
 
-    def serve(self, *script, route=lambda _: None):
+    def serve(self, *script, route=lambda _: None, numbered_keys: str | None = None):
         """Starts a server that gives these replies in order, and then repeats the last one.
 
-        `route` returns the `Galoo-Route` header for a request.
+        `route` returns the `Galoo-Route` header for a request. `numbered_keys` is the `Galoo-Numbered-Keys` header.
         """
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         server.script, server.seen, server.ended = list(script), [], threading.Event()
         server.route = route
+        server.numbered_keys = numbered_keys
         server.url = f"http://127.0.0.1:{server.server_port}"
         server.handle_error = lambda *_: None
         threading.Thread(target=server.serve_forever, args=(0.005,), daemon=True).start()

@@ -120,6 +120,7 @@ class Response:
     status: int
     body: bytes
     route: str = ""
+    offers_numbered_keys: bool = False
 
 
 class ResponseReader:
@@ -132,6 +133,7 @@ class ResponseReader:
         self.keeps_alive = False
         """Whether the server accepts another request, and has sent nothing after the response."""
         self._route = ""
+        self._offers_numbered_keys = False
         self._is_framed = False
         self._has_ended = False
         self._decompressor: zlib._Decompress | None = None
@@ -175,7 +177,7 @@ class ResponseReader:
     def response(self) -> Response:
         """Returns the complete response."""
         assert self.is_complete
-        return Response(self.status, self.take(), self._route)
+        return Response(self.status, self.take(), self._route, self._offers_numbered_keys)
 
     def on_message_begin(self) -> None:
         if self._has_ended:
@@ -190,6 +192,8 @@ class ResponseReader:
             self._is_framed = True
         elif name == b"galoo-route":
             self._route = value.decode("latin-1")
+        elif name == b"galoo-numbered-keys":
+            self._offers_numbered_keys = value.strip() == b"1"
         elif name == b"content-encoding" and value.strip().lower() in (b"gzip", b"deflate"):
             self._decompressor = zlib.decompressobj(_ZLIB_ANY_HEADER)
 

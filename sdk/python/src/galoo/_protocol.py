@@ -26,6 +26,7 @@ from ._errors import (
 from ._http import Address, ConnectError, Request, Response, TransportError, parse_address
 from ._routing import ROUTED_ATTEMPT_SECONDS_MAX, Router
 from ._security import VISIBLE_ASCII, Credentials, tls_hint
+from ._slots import Slot, Slots
 from ._values import decode
 
 BACKOFF_FIRST_SECONDS = 0.02
@@ -180,6 +181,7 @@ class Endpoint:
         self.timeout = timeout
         self.attempt_timeout = attempt_timeout
         self.current = 0
+        self.slots = Slots()
         self._router = Router(len(self.addresses)) if len(self.addresses) > 1 else None
 
     def fail_over(self, node: int, error: GalooError, failures: int) -> float:
@@ -196,6 +198,7 @@ class Endpoint:
         parse: Callable[[bytes], T | Failure],
         *,
         key: str | None = None,
+        slot: Slot | None = None,
         headers: dict[str, str] | None = None,
         is_repeatable: bool = True,
         is_idempotent_write: bool = False,
@@ -207,6 +210,7 @@ class Endpoint:
 
         A write has a `key`, or `is_idempotent_write`. Any other write is not `is_repeatable`, and is sent again only
         after attempts that certainly had no effect. A `player_id` routes a repeatable request to that player's leader.
+        A numbered `key` comes with its `slot`, in which this records whether another write may use it.
 
         An error with `final_code` is the write's result even after an attempt whose outcome is unknown. `timeout`
         replaces both of the client's limits, for a request that makes no progress if its attempt is interrupted.
@@ -232,11 +236,19 @@ class Endpoint:
                 # An address that hangs must leave time for the preferred one.
                 seconds = min(seconds / 2, ROUTED_ATTEMPT_SECONDS_MAX)
             outcome = failure = None
+            if slot:
+                # A call that is cancelled or interrupted during the attempt leaves the slot in this state.
+                slot.is_reusable = False
             try:
                 request = Request(method, address, path, headers, body, max(min(attempt_timeout, seconds), 0.01))
                 outcome = yield request
                 result = _result_of(outcome, request, parse)
                 if not isinstance(result, Failure):
+                    if outcome.offers_numbered_keys:
+                        self.slots.is_enabled = True
+                    if slot:
+                        # An earlier attempt with an unknown outcome may reach the shard after the slot's next write.
+                        slot.is_reusable = not may_have_applied
                     return result
                 failure = result
             finally:
@@ -245,10 +257,14 @@ class Endpoint:
                     route = outcome.route if isinstance(outcome, Response) else ""
                     router.record(node, route, time.monotonic(), has_failed=failure is not None and failure.retryable)
 
+            may_have_applied |= failure.may_have_applied
+            if slot:
+                # After a key conflict, the shard's number for the slot may be ahead of the client's.
+                slot.is_reusable = not may_have_applied and failure.error.code != "idempotency_key_conflict"
+
             # These are the results of the write itself, so they also settle earlier attempts.
             if isinstance(failure.error, Rejected) or failure.error.code == final_code:
                 raise failure.error
-            may_have_applied |= failure.may_have_applied
             only_tls_failed &= failure.is_tls
             if routed is not None:
                 # Even a permanent error may be specific to this address, such as that of a misconfigured proxy.

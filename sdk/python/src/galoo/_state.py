@@ -124,8 +124,14 @@ def commit(endpoint: Endpoint, writes: Writes, key: str | None, marked: dict[str
 
     body = dumps({"writes": sent, **marked})
     player_id = sent[0]["player_id"] if sent else None
-    key = idempotency_key(key)
-    return endpoint.send("POST", "/transactions", body, parse, key=key, headers=_OMIT, player_id=player_id)
+    slot = endpoint.slots.acquire() if key is None and endpoint.slots.is_enabled else None
+    key = slot.next_key() if slot else idempotency_key(key)
+    send = endpoint.send("POST", "/transactions", body, parse, key=key, slot=slot, headers=_OMIT, player_id=player_id)
+    try:
+        return (yield from send)
+    finally:
+        if slot:
+            endpoint.slots.release(slot)
 
 
 def read(
