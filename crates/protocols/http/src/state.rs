@@ -6,6 +6,7 @@ mod writes;
 
 use axum::{
     extract::{Path, RawQuery, Request, State, rejection::PathRejection},
+    http::{HeaderName, HeaderValue},
     response::{IntoResponse, Response},
 };
 use galoo_node::{
@@ -13,6 +14,7 @@ use galoo_node::{
     service::{RequestContext, end_of_millisecond},
 };
 use galoo_proto::{
+    ClusterVersion,
     command::Rejection,
     data::{GetManyRequest, GetRequest, PlayerCells, QualifierRange, TransactRequest, Transacted, Values},
     limits::PLAYERS_READ_MAX,
@@ -247,12 +249,15 @@ async fn read_many(
     Ok((route, body::respond(&context, text)?).into_response())
 }
 
+/// The headers of a response to a write: its route, and whether the cluster accepts numbered keys.
+type WriteHeaders = (RouteHeader, Option<[(HeaderName, HeaderValue); 1]>);
+
 /// Runs a transaction with the request's idempotency key.
 async fn commit(
     context: &Context,
     post: &Post,
     mut request: TransactRequest,
-) -> Result<(RouteHeader, Result<Transacted, Rejection>), ApiError> {
+) -> Result<(WriteHeaders, Result<Transacted, Rejection>), ApiError> {
     let (node, key) = (context.service.node()?, post.idempotency_key()?);
     let operations = request.writes.iter().map(|write| 1 + write.events.len()).sum();
     let player = only_player(request.writes.iter().map(|write| write.player_id.as_str()));
@@ -277,7 +282,10 @@ async fn commit(
             }
         }
     }
-    Ok((route, outcome))
+
+    let offers_numbers = node.local().cluster_version() >= ClusterVersion::V5;
+    let offer = offers_numbers.then(|| [(HeaderName::from_static("galoo-numbered-keys"), HeaderValue::from(1))]);
+    Ok(((route, offer), outcome))
 }
 
 fn values_of(result: Option<&Values>) -> Vec<Encoded> {
@@ -292,11 +300,11 @@ async fn mutate(
     let Path((game, player)) = path?;
     let post = Post::accept_role_or_token(&context, &game, Action::Write, request).await?;
     let request = writes::mutation_request(game, player, &post.body)?;
-    let (route, outcome) = commit(&context, &post, request).await?;
+    let (headers, outcome) = commit(&context, &post, request).await?;
     let response = outcome.map(|Transacted { version, results, duplicate }| {
         Json(MutateResponse { version: Version(version), values: values_of(results.first()), duplicate })
     });
-    Ok((route, response.map_err(|rejection| ApiError::from(Rejection { write: None, ..rejection }))).into_response())
+    Ok((headers, response.map_err(|rejection| ApiError::from(Rejection { write: None, ..rejection }))).into_response())
 }
 
 async fn transact(
@@ -308,11 +316,11 @@ async fn transact(
     let post = Post::accept_role_or_token(&context, &game, Action::Write, request).await?;
     let request = writes::transaction_request(game, &post.body)?;
     let players: Vec<String> = request.writes.iter().map(|write| write.player_id.clone()).collect();
-    let (route, outcome) = commit(&context, &post, request).await?;
+    let (headers, outcome) = commit(&context, &post, request).await?;
     let response = outcome.map(|Transacted { version, results, duplicate }| {
         let result = |(index, player_id)| WriteResult { player_id, values: values_of(results.get(index)) };
         let results = players.into_iter().enumerate().map(result).collect();
         Json(TransactionResponse { version: Version(version), results, duplicate })
     });
-    Ok((route, response.map_err(ApiError::from)).into_response())
+    Ok((headers, response.map_err(ApiError::from)).into_response())
 }
