@@ -7,11 +7,12 @@
 //! snapshot and lives until its transaction ends.
 
 pub(crate) mod cursors;
+mod result_type;
 mod statements;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use datafusion::common::ParamValues;
+use datafusion::{arrow::datatypes::SchemaRef, common::ParamValues};
 use galoo_pgtypes::sqlstate;
 use galoo_sql::{
     Columns, SqlError,
@@ -21,12 +22,14 @@ use galoo_sql::{
 };
 use pgwire::api::results::FieldInfo;
 
+pub(crate) use self::result_type::routine_of;
+use self::result_type::{Reported, check_unchanged};
 use super::{
     connection::{CommandResult, Connection, tag_of},
     link::Failure,
     params::{self, Parameter},
     rows::{Cursor, Describe, Progress, result_formats},
-    wire::{Bind, violation},
+    wire::Bind,
 };
 
 /// A prepared statement.
@@ -41,6 +44,8 @@ pub(super) struct Prepared {
     oids: Vec<u32>,
     /// The parameters and columns that `Describe` reported to the client. Later results must match them.
     described: Mutex<Option<(Vec<Parameter>, Columns)>>,
+    /// The columns of the last `Describe` of the statement or of one of its portals.
+    reported: Reported,
     /// The parameters of a write, once they have been inferred.
     write_parameters: OnceLock<Vec<Parameter>>,
 }
@@ -50,6 +55,8 @@ pub(super) struct Portal {
     prepared: Arc<Prepared>,
     values: Option<ParamValues>,
     formats: Vec<i16>,
+    /// The columns of the plan, before the values were bound. `None` without a plan.
+    unbound_columns: Option<SchemaRef>,
     state: State,
 }
 
@@ -112,6 +119,7 @@ impl Connection {
             argument_types: Vec::new(),
             oids,
             described: Mutex::new(None),
+            reported: Reported::default(),
             write_parameters: OnceLock::new(),
         })
     }
@@ -143,6 +151,7 @@ impl Connection {
             prepared: prepared.clone(),
             values: None,
             formats: bind.result_formats.clone(),
+            unbound_columns: None,
             state: State::Bound,
         };
 
@@ -193,6 +202,7 @@ impl Connection {
                     None if prepared.declares.is_some() => self.sender.outbox.no_data(),
                     None => self.sender.outbox.row_description(&columns.describe(&[])?),
                 }
+                prepared.reported.set(planned.plan.schema().inner());
                 *prepared.described.lock().unwrap_or_else(PoisonError::into_inner) = Some((parameters, columns));
             }
             kind => {
@@ -214,6 +224,9 @@ impl Connection {
                 if matches!(portal.state, State::Bound) {
                     let planned = self.plan(parsed, true).await?;
                     portal.ready(planned, parsed)?;
+                }
+                if let Some(columns) = &portal.unbound_columns {
+                    prepared.reported.set(columns);
                 }
                 match &portal.state {
                     _ if parsed.copy.is_some() => self.sender.outbox.no_data(),
@@ -304,6 +317,9 @@ impl Connection {
         }
         let mut cursor = match std::mem::replace(&mut portal.state, State::Done) {
             State::Planned(planned, columns, fields) => {
+                if let Some(own) = &portal.unbound_columns {
+                    portal.prepared.reported.check(own, parsed)?;
+                }
                 planned.warnings().iter().for_each(|warning| self.sender.outbox.warning(warning));
                 let stream = self.link.guard(async { Ok(plan::execute(&self.shared.sql, *planned).await?) }).await?;
                 Box::new(self.cursor(parsed, columns, fields, stream))
@@ -329,23 +345,17 @@ impl Portal {
     /// Attaches a plan to the portal, substitutes the parameter values and fixes the result columns.
     fn ready(&mut self, planned: Planned, parsed: &Parsed) -> Result<(), SqlError> {
         let mut planned = planned;
+        let described = self.prepared.described().map(|(_, columns)| columns);
+        if let Some(described) = &described {
+            check_unchanged(described, &Columns::of_query(&planned.plan, parsed))?;
+        }
+        self.unbound_columns = Some(planned.plan.schema().inner().clone());
         if let Some(values) = &self.values {
             planned.bind(values)?;
         }
 
-        // The client decodes the rows with the types that `Describe` reported, so those take precedence.
-        let own = Columns::of_query(&planned.plan, parsed);
-        let columns = match self.prepared.described() {
-            Some((_, described)) if described.fields.len() == own.fields.len() => described,
-            Some((_, described)) => {
-                return Err(violation(format!(
-                    "cached plan must not change result type: {} columns were described, but the result has {}",
-                    described.fields.len(),
-                    own.fields.len()
-                )));
-            }
-            None => own,
-        };
+        // The values can change a type, but the client decodes the rows with those that `Describe` reported.
+        let columns = described.unwrap_or_else(|| Columns::of_query(&planned.plan, parsed));
         let fields = columns.describe(result_formats(parsed, &self.formats))?;
         self.state = State::Planned(Box::new(planned), columns, fields);
         Ok(())

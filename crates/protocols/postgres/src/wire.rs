@@ -12,6 +12,8 @@ use galoo_pgtypes::sqlstate;
 use galoo_sql::{SqlError, session::TransactionState};
 use pgwire::{api::results::FieldInfo, error::PgWireError};
 
+use crate::extended::routine_of;
+
 /// Size of the tag and length fields.
 const HEADER_BYTES: usize = 5;
 
@@ -410,7 +412,7 @@ fn put_string(out: &mut BytesMut, text: &str) {
 
 fn put_report(out: &mut BytesMut, severity: &str, report: &SqlError) {
     let fields = [(b'S', Some(severity)), (b'V', Some(severity)), (b'C', Some(report.code))];
-    let texts = [(b'M', Some(report.message.as_str())), (b'H', report.hint.as_deref())];
+    let texts = [(b'M', Some(report.message.as_str())), (b'H', report.hint.as_deref()), (b'R', routine_of(report))];
     for (kind, text) in fields.into_iter().chain(texts) {
         if let Some(text) = text {
             out.put_u8(kind);

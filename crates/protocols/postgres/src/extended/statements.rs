@@ -92,7 +92,8 @@ impl Connection {
     pub(super) async fn expanded(&mut self, prepared: Arc<Prepared>) -> Result<Arc<Prepared>, Failure> {
         if let Kind::Execute(execute) = &prepared.statement.kind {
             let statement = Box::pin(self.expand(execute)).await?;
-            return Ok(Arc::new(self.prepare("", statement, Vec::new())?));
+            let reported = prepared.reported.clone();
+            return Ok(Arc::new(Prepared { reported, ..self.prepare("", statement, Vec::new())? }));
         }
         Ok(prepared)
     }

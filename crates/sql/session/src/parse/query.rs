@@ -42,7 +42,8 @@ pub struct Parsed {
     pub(crate) written: Option<Statement>,
     /// The statement after the catalog rewrites, or `None` if it does not refer to the catalog.
     pub(crate) rewritten: Option<Statement>,
-    pub(crate) names: OutputNames,
+    /// The names that PostgreSQL gives the columns of the result.
+    pub names: OutputNames,
     /// The parameters that are cast to `oid[]`.
     pub oid_lists: Vec<String>,
     /// The command tag, without a row count.
