@@ -20,6 +20,16 @@ impl GameRecord {
         self.restored.as_ref().map_or(self.id, |restored| restored.root_game)
     }
 
+    /// Returns the name under which the game hashes a keyed transaction. A restore under another name keeps it, so that
+    /// a repeated request still matches its first attempt.
+    pub fn hashed_name(&self) -> &str {
+        self.restored
+            .as_ref()
+            .map(|restored| &restored.hashed_name)
+            .filter(|name| !name.is_empty())
+            .unwrap_or(&self.name)
+    }
+
     /// Returns whether two games, each in its cluster, are the same, or one was restored from the other, or both from a
     /// third.
     pub fn shares_origin(&self, cluster_id: &str, other: &Self, other_cluster_id: &str) -> bool {

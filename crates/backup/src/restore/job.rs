@@ -447,6 +447,7 @@ impl<'a> Job<'a> {
     fn stage_command(&self, game: &ReplayedGame<'_>) -> Result<(StageGame, NewIds), RestoreError> {
         let earlier_name = game.record.restored.as_ref().map(|earlier| earlier.original_name.clone());
         let is_renamed = game.name != game.record.name;
+        let is_v5 = self.node.local().cluster_version() >= galoo_proto::ClusterVersion::V5;
         let restored = Restored {
             cluster_id: self.source.cluster_id().to_owned(),
             game: game.record.id,
@@ -454,13 +455,13 @@ impl<'a> Job<'a> {
             staging_node: self.node.identity().node().0,
             retention_paused: true,
             root_game: game.record.root_game(),
+            hashed_name: if is_v5 { game.record.hashed_name().to_owned() } else { String::new() },
             original_name: if is_renamed { game.record.name.clone() } else { earlier_name.unwrap_or_default() },
             // The range lies above all game ids, and within the integers that JavaScript represents exactly.
             event_id_prefix: rand::random_range(1 << 32..1 << 53),
         };
         let original = Original { catalog: &self.source.catalogs.at, game: game.record, shards: &game.shards };
-        let grows =
-            self.request.replicas == 0 && self.node.local().cluster_version() >= galoo_proto::ClusterVersion::V5;
+        let grows = self.request.replicas == 0 && is_v5;
         let wanted_replicas = if grows { game.record.replicas.max(game.record.wanted_replicas) } else { 0 };
         Ok(identities::stage(original, self.node.meta().next_ids(), (game.replicas, wanted_replicas), restored)?)
     }

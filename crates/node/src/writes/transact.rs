@@ -150,7 +150,9 @@ impl Writes {
 
         // The hash omits this field, so that a client of any release can resume an import.
         let is_maintenance = std::mem::take(&mut request.is_maintenance);
-        // This comes before the events get default times, which differ between retries.
+        // The hashes come before the events get default times, which differ between retries.
+        let hashed_name = game.record.hashed_name();
+        let own_name = (hashed_name != request.game).then(|| std::mem::replace(&mut request.game, hashed_name.into()));
         let version = self.local.cluster_version();
         let numbered = idempotency::of_numbered(&request);
         let has_guards = || request.writes.iter().any(|write| has_guard(&write.preconditions));
@@ -165,6 +167,10 @@ impl Writes {
         };
         let has_set_keys = sequence.is_none() && numbered.is_none() && version >= ClusterVersion::V5;
         let set_key = has_set_keys.then(|| idempotency::of_player_set(&request)).flatten();
+        if let Some(name) = own_name {
+            request.game = name;
+        }
+
         for write in &mut request.writes {
             check_json(&write.mutations)?;
             self.check_conditions(&write.preconditions, &write.mutations)?;
