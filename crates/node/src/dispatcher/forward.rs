@@ -323,7 +323,7 @@ impl Dispatcher {
                 Err(reason) => reason,
             };
             let is_transient = matches!(reason, DriverError::NotLeader { .. } | DriverError::NotReady(_));
-            if !is_transient || Instant::now() + RETRY_DELAY >= deadline {
+            if !is_transient || self.is_gone(proposal.shard, reason) || Instant::now() + RETRY_DELAY >= deadline {
                 return Err(ProposeFailure::Failed(proposal.shard, reason));
             }
 
@@ -436,6 +436,14 @@ impl Dispatcher {
         }
     }
 
+    /// Returns whether an attempt has failed because its shard no longer exists, as after the drop of its game.
+    fn is_gone(&self, shard: ShardId, reason: DriverError) -> bool {
+        let meta = self.local.meta_watch().borrow();
+        // A higher id belongs to a shard of which this node has yet to learn.
+        let has_existed = shard != ShardId(META_GROUP) && shard.0 < meta.next_ids().shard;
+        reason == DriverError::REPLICAS_UNREACHABLE && has_existed && meta.shard(shard).is_none()
+    }
+
     fn is_impaired(&self, node: NodeId) -> bool {
         self.local.health().read().links.is_impaired(node)
     }
@@ -536,7 +544,8 @@ impl Dispatcher {
                 Ok(index) => return Ok(Barrier { group, index }),
                 Err(reason) => reason,
             };
-            if reason == DriverError::ApplyFailed || Instant::now() + RETRY_DELAY >= deadline {
+            let is_final = reason == DriverError::ApplyFailed || self.is_gone(shard, reason);
+            if is_final || Instant::now() + RETRY_DELAY >= deadline {
                 return Err(NodeError::Unavailable { shard, reason });
             }
             self.update_cached_leader(group, reason);

@@ -7,9 +7,10 @@ use std::{
 
 use futures::future::{join, join_all};
 use galoo_node::{ErrorKind, Node};
+use galoo_proto::command::{DeleteEvents, command::Body};
 
 use crate::{
-    harness::{Cluster, POLL_INTERVAL},
+    harness::{Cluster, POLL_INTERVAL, wait_until},
     requests::{GAME, increment_scores, logins, put_score},
 };
 
@@ -44,6 +45,20 @@ fn a_game_that_reuses_a_name_starts_empty() {
     assert_ne!(created.id, dropped.id);
     assert_eq!(node.events().len(), 0);
     assert_eq!(node.score("ann"), None);
+}
+
+#[test]
+fn a_request_to_a_shard_of_a_dropped_game_does_not_wait_for_its_deadline() {
+    let cluster = Cluster::with_game(1, 1);
+    let node = &cluster[0];
+    let shard = node.run(node.reads().game_views(GAME)).unwrap()[0].shard();
+    node.run(node.catalog().drop_game(GAME)).unwrap();
+
+    wait_until("the replica is gone", || node.reads().stale_view(shard).err());
+
+    let began = Instant::now();
+    assert!(node.run(node.dispatcher().propose(shard, Body::DeleteEvents(DeleteEvents::default()))).is_err());
+    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 }
 
 /// Commits transactions over several shards until one fails.
