@@ -2,10 +2,13 @@
 
 import contextlib
 import json
+import random
 import struct
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from secrets import token_hex
 
-from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException
 from websockets.sync.client import connect
 
 from galoo_nodes import expect, expect_equal, run_scenarios, running, wait_until
@@ -124,13 +127,85 @@ def numbered_keys(binary):
         def pay(number, *amounts):
             return api.send("POST", "transactions", payment(*amounts), {"Idempotency-Key": f"{SLOT}:{number}"})
 
-        expect_equal(pay(3, ("ann", -5), ("bob", 5)).json()["duplicate"], False, "the first attempt")
+        first = pay(3, ("ann", -5), ("bob", 5))
+        expect_equal(first.json()["duplicate"], False, "the first attempt")
+        expect_equal(first.headers["Galoo-Numbered-Keys"], "1", "the offer to clients without a stream")
         cluster.split(*cluster.shards("g")[:2])
         expect_equal(pay(3, ("bob", 5), ("ann", -5)).json()["duplicate"], True, "a retry in another order")
         expect_equal(pay(3, ("ann", -6), ("bob", 6)).status_code, 422, "another write with that key")
         expect_equal(pay(4, ("ann", -5), ("bob", 5)).json()["duplicate"], False, "the next write")
         expect_equal(pay(3, ("ann", -5), ("bob", 5)).status_code, 422, "a late copy of the first")
         expect_equal([gold(api, "ann"), gold(api, "bob")], [-10, 10], "the balances")
+
+
+def faults(binary):
+    """Every trade on a stream takes effect once, although leaders are killed and shards split."""
+    players = [f"p{number}" for number in range(12)]
+    ended = threading.Event()
+    trades = []
+
+    def send_until_committed(nodes, rng, call):
+        def is_committed():
+            with contextlib.suppress(OSError, WebSocketException), open_stream(rng.choice(nodes)) as stream:
+                [(status, body)] = exchange(stream, call)
+                expect(status == 200 or status >= 500, f"{status}: {body}")
+                return status == 200
+
+        wait_until(is_committed, "a trade")
+
+    def trade(nodes, seed):
+        rng = random.Random(seed)
+        while not ended.is_set():
+            payer, payee = rng.sample(players, 2)
+            head = f"POST /transactions\nidempotency-key: galoo-slot:{token_hex(16)}:1"
+            send_until_committed(nodes, rng, (head, payment((payer, -1), (payee, 1))))
+            trades.append((payer, payee))
+
+    with running(binary, 3) as cluster, ThreadPoolExecutor() as pool:
+        cluster.cli("game", "create", "g")
+        traders = [pool.submit(trade, cluster.nodes, seed) for seed in range(4)]
+
+        def wait_for_trades():
+            count = len(trades) + 20
+            wait_until(lambda: len(trades) >= count or any(each.done() for each in traders), "further trades")
+
+        try:
+            for node in cluster.nodes[1:]:
+                cluster.lead_all("g", node)
+                wait_for_trades()
+                cluster.kill(node)
+                wait_for_trades()
+                cluster.restart(node)
+                cluster.split(cluster.shards("g")[0])
+                wait_for_trades()
+        finally:
+            ended.set()
+        for each in traders:
+            each.result()
+
+        expected = [sum((player == payee) - (player == payer) for payer, payee in trades) for player in players]
+        expect_equal([gold(Api(cluster.nodes[0]), player) for player in players], expected, "the balances")
+
+
+def restored_keys(binary):
+    """A game that is restored under another name recognizes the keys of the original."""
+    with one_node(binary) as (cluster, _):
+        ann, bob = ("ann", 1), ("bob", 1)
+        requests = {"one": payment(ann), "two": payment(ann, bob), f"{SLOT}:1": payment(bob)}
+
+        def duplicates(game):
+            api = Api(cluster.nodes[0], game)
+            calls = [(body, {"Idempotency-Key": key}) for key, body in requests.items()]
+            return [api.call("POST", "transactions", body, headers=headers)["duplicate"] for body, headers in calls]
+
+        expect_equal(duplicates("g"), [False] * 3, "the first attempts")
+        for source, copy in (("g", "second"), ("second", "third")):
+            repository = str(cluster.scratch / f"before-{copy}")
+            cluster.cli("backup", "create", "--to", repository)
+            cluster.cli("backup", "restore", "--from", repository, "--game", source, "--as", copy)
+            known = len(requests)
+            requests[copy] = payment(("cat", 1))
+            expect_equal(duplicates(copy), [True] * known + [False], f"the repeats in {copy}")
 
 
 def groups(binary):
@@ -219,4 +294,4 @@ def long_lists(binary):
 
 
 if __name__ == "__main__":
-    run_scenarios(guards, long_lists, calls, access, compact_rows, numbered_keys, groups)
+    run_scenarios(guards, long_lists, calls, access, compact_rows, numbered_keys, faults, restored_keys, groups)
