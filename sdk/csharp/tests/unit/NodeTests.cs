@@ -6,12 +6,12 @@ internal static class NodeTests
     public static async Task AScanAppliesEveryOption(Node node)
     {
         await using var game = new GalooClient(node.Url, node.CreateGame());
-        await game.AppendAsync(Enumerable.Range(0, 10).Select(
-            i => new GameEvent("ann", i == 5 ? "other" : "hit", Value.Object(("i", i), ("x", 0)), eventTimeMs: i)));
+        await game.AppendAsync(Enumerable.Range(0, 10).Select(i => new GameEvent(
+            "ann", i == 5 ? "other" : "hit", Value.Object(("i", i), ("x", 0)), eventTimeMs: 100 + i)));
         var options = new ScanOptions
         {
-            FromMs = 1,
-            ToMs = 9,
+            FromMs = 101,
+            ToMs = 109,
             EventTypes = ["hit"],
             Where =
             [
