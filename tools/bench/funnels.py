@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -41,61 +42,69 @@ EVENTS = f"""SELECT 'player-' || player AS player_id,
         (1 + hash(player, n, 3) % 20)::int AS level
     FROM (SELECT player, n, hash(player, n, 4) % 100 AS draw FROM range($players) p (player), range($events) e (n))
     ORDER BY ts_ms"""
-LOGIN, LEVEL, PURCHASE = (
-    "event_type = 'login'",
-    "event_type = 'level_complete' AND level >= 5",
-    "event_type = 'purchase'",
-)
-RELEVANT = f"{LOGIN} OR {LEVEL} OR {PURCHASE}"
-COHORT_LOGINS = f"{LOGIN} AND ts_ms >= {COHORT_MS} AND ts_ms < {COHORT_MS + 8 * DAY_MS}"
+# The values of the placeholders in `QUESTIONS`: the conditions of three steps, and the breakdown.
+STEPS = {
+    "first": "event_type = 'login'",
+    "second": "event_type = 'level_complete' AND level >= 5",
+    "third": "event_type = 'purchase'",
+    "breakdown": "platform",
+}
+
+
+def cohort(start_ms: int) -> dict[str, object]:
+    """Returns the values of the placeholders in `RETENTION` for the cohort of one day."""
+    end_ms = start_ms + 8 * DAY_MS
+    first, last = (datetime.fromtimestamp(time_ms // 1_000, UTC).date() for time_ms in (start_ms, end_ms))
+    return {"cohort_ms": start_ms, "cohort_end_ms": end_ms, "cohort": first, "cohort_end": last}
 
 
 def galoo_funnel(within: str) -> str:
-    return f"""SELECT breakdown, step, players
-        FROM analyze_funnel(steps => ARRAY[{LOGIN}, {LEVEL}, {PURCHASE}], within => {within}, breakdown => platform)"""
+    return f"""SELECT breakdown, step, players FROM analyze_funnel(
+        steps => ARRAY[{{first}}, {{second}}, {{third}}], within => {within}, breakdown => {{breakdown}})"""
 
 
 def clickhouse_funnel(within_ms: int) -> str:
     return f"""SELECT label, step, countIf(reached >= step) FROM (
-            SELECT any(platform) AS label,
-                windowFunnel({within_ms})(toUInt64(ts_ms), {LOGIN}, {LEVEL}, {PURCHASE}) AS reached
-            FROM bench.events WHERE {RELEVANT} GROUP BY player_id
+            SELECT any({{breakdown}}) AS label,
+                windowFunnel({within_ms})(toUInt64(ts_ms), {{first}}, {{second}}, {{third}}) AS reached
+            FROM bench.events WHERE {{first}} OR {{second}} OR {{third}} GROUP BY player_id
         ) ARRAY JOIN [1, 2, 3] AS step GROUP BY label, step"""
 
 
 # Without a window, the first login decides, so three hash aggregates suffice.
-DUCKDB_FUNNEL = f"""WITH
-    a AS (SELECT player_id, any_value(platform) AS label, min(ts_ms) AS t FROM events WHERE {LOGIN} GROUP BY 1),
+DUCKDB_FUNNEL = """WITH
+    a AS (SELECT player_id, any_value({breakdown}) AS label, min(ts_ms) AS t FROM events WHERE {first} GROUP BY 1),
     b AS (SELECT player_id, label, min(ts_ms) AS t FROM events JOIN a USING (player_id)
-        WHERE {LEVEL} AND ts_ms > a.t GROUP BY 1, 2),
-    c AS (SELECT DISTINCT player_id, label FROM events JOIN b USING (player_id) WHERE {PURCHASE} AND ts_ms > b.t)
+        WHERE {second} AND ts_ms > a.t GROUP BY 1, 2),
+    c AS (SELECT DISTINCT player_id, label FROM events JOIN b USING (player_id) WHERE {third} AND ts_ms > b.t)
     SELECT label, 1, count(*) FROM a GROUP BY 1 UNION ALL SELECT label, 2, count(*) FROM b GROUP BY 1
     UNION ALL SELECT label, 3, count(*) FROM c GROUP BY 1"""
 # With a window, each step continues the latest attempt that has reached the previous one.
 DUCKDB_WINDOWED = f"""WITH
-    a AS (SELECT player_id, platform AS label, ts_ms AS t FROM events WHERE {LOGIN}),
-    b AS (SELECT e.player_id, label, a.t AS started, ts_ms AS t FROM (FROM events WHERE {LEVEL}) e
+    a AS (SELECT player_id, {{breakdown}} AS label, ts_ms AS t FROM events WHERE {{first}}),
+    b AS (SELECT e.player_id, label, a.t AS started, ts_ms AS t FROM (FROM events WHERE {{second}}) e
         ASOF JOIN a ON e.player_id = a.player_id AND ts_ms > a.t WHERE ts_ms - a.t <= {3 * DAY_MS}),
-    c AS (SELECT e.player_id, label FROM (FROM events WHERE {PURCHASE}) e
+    c AS (SELECT e.player_id, label FROM (FROM events WHERE {{third}}) e
         ASOF JOIN b ON e.player_id = b.player_id AND ts_ms > b.t WHERE ts_ms - started <= {3 * DAY_MS})
     SELECT label, 1, count(DISTINCT player_id) FROM a GROUP BY 1
     UNION ALL SELECT label, 2, count(DISTINCT player_id) FROM b GROUP BY 1
     UNION ALL SELECT label, 3, count(DISTINCT player_id) FROM c GROUP BY 1"""
 
 # Of the players who logged in on one day, those who did so on each of the next seven.
+COHORT_LOGINS = "event_type = 'login' AND ts_ms >= {cohort_ms} AND ts_ms < {cohort_end_ms}"
+COHORT_DAYS = ", ".join(f"intDiv(ts_ms - {{cohort_ms}}, {DAY_MS}) = {day}" for day in range(8))
 RETENTION = {
     "Galoo": """SELECT breakdown, period, players FROM analyze_retention(
             start_event => 'login', return_event => 'login', periods => 7,
-            from_time => '2025-01-21', to_time => '2025-01-29', breakdown => platform)
-        WHERE cohort = '2025-01-21' AND period > 0""",
+            from_time => '{cohort}', to_time => '{cohort_end}', breakdown => platform)
+        WHERE cohort = '{cohort}' AND period > 0""",
     "DuckDB": f"""WITH days AS (
-            SELECT DISTINCT player_id, platform, (ts_ms - {COHORT_MS}) // {DAY_MS} AS day
+            SELECT DISTINCT player_id, platform, (ts_ms - {{cohort_ms}}) // {DAY_MS} AS day
             FROM events WHERE {COHORT_LOGINS})
         SELECT platform, day, count(*) FROM days
         WHERE day > 0 AND player_id IN (SELECT player_id FROM days WHERE day = 0) GROUP BY 1, 2""",
     "ClickHouse": f"""SELECT label, period, sum(returned[period + 1]) FROM (
-            SELECT any(platform) AS label,
-                retention({", ".join(f"intDiv(ts_ms - {COHORT_MS}, {DAY_MS}) = {day}" for day in range(8))}) AS returned
+            SELECT any(platform) AS label, retention({COHORT_DAYS}) AS returned
             FROM bench.events WHERE {COHORT_LOGINS} GROUP BY player_id
         ) ARRAY JOIN range(1, 8) AS period GROUP BY label, period""",
 }
@@ -133,12 +142,18 @@ def load_clickhouse(session: Session, directory: Path) -> Callable[[str], Rows]:
     return query
 
 
-def timed(engine: Callable[[str], Rows], sql: str) -> tuple[Rows, float]:
+def with_players(rows: Rows) -> Rows:
+    """Omits the rows without players, which only some of the engines return."""
+    return [row for row in rows if row[-1]]
+
+
+def timed(engine: Callable[[str], Rows], template: str) -> tuple[Rows, float]:
     """Returns the sorted rows with at least one player, and the milliseconds that the query took."""
+    sql = template.format_map({**STEPS, **cohort(COHORT_MS)})
     started = time.perf_counter()
     rows = engine(sql)
     took_ms = (time.perf_counter() - started) * 1_000
-    return sorted(row for row in rows if row[-1]), took_ms
+    return sorted(with_players(rows)), took_ms
 
 
 def compare(question: str, engines: Mapping[str, Callable[[str], Rows]], rounds: int) -> list[Figure]:

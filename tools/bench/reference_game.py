@@ -5,19 +5,19 @@ import itertools
 import json
 import subprocess
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from pathlib import Path
 
 from harness import Tools
 
 GAME = "bench"
-BATCH_EVENTS = 20
+BATCH_EVENTS, SESSION_EVENTS = 20, 40
 # The text of a large history would not fit on the disk beside three databases.
 PIECE_EVENTS = 2_000_000
 ATTEMPTS_MAX, RETRY_SECONDS = 300, 0.2
 
 
-def generate(tools: Tools, *options: str) -> Iterator[bytes]:
+def generate(tools: Tools, *options: str) -> Generator[bytes]:
     """Yields the lines of `galoo-workload reference`."""
     with subprocess.Popen([tools.workload, "reference", *options], stdout=subprocess.PIPE) as generator:
         assert generator.stdout is not None

@@ -9,6 +9,8 @@ from datetime import UTC, datetime, timedelta
 DAYS = 60
 # 2026-01-01
 END_MS = 1_767_225_600_000
+# The custom event types that the rounds take in turn.
+CUSTOM_TYPES = range(3, 11)
 
 QUERIES = {
     # A time range
@@ -70,7 +72,7 @@ def constants(turn: int, player: str) -> dict[str, object]:
         "week": period(7),
         "month": period(30),
         "always": f"event_time >= {literal(end - timedelta(days=DAYS, minutes=-turn))}",
-        "custom": 3 + turn % 8,
+        "custom": CUSTOM_TYPES[turn % len(CUSTOM_TYPES)],
         "player": player,
         "turn": turn,
     }

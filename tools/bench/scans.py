@@ -16,8 +16,8 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
-from datetime import datetime
+from collections.abc import Callable, Generator, Iterable, Mapping
+from datetime import date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -38,52 +38,75 @@ IDLE_SECONDS = 5
 
 Rows = list[tuple[Any, ...]]
 Engine = Callable[[str], Rows]
+Columns = Mapping[str, tuple[str, str]]
 
 # The types of a column in DuckDB and in ClickHouse. A property that an event lacks has the type's default value in
 # ClickHouse, which is faster than `Nullable`. No query reads such a value.
 TEXT, LABEL = ("VARCHAR", "String"), ("VARCHAR", "LowCardinality(String)")
 INTEGER, FLOAT, FLAG = ("INTEGER", "Int32"), ("DOUBLE", "Float64"), ("BOOLEAN", "Bool")
 CUSTOM = {"kind": LABEL, "target": LABEL, "amount": INTEGER, "slot": INTEGER, "x": FLOAT, "ok": FLAG}
-COLUMNS = {
-    "event_time_ms": ("BIGINT", "Int64"),
-    **dict.fromkeys(["player_id", "event_id", "session_id"], TEXT),
-    **dict.fromkeys(["event_type", "platform", "build", "locale", "country", "device", "item"], LABEL),
-    **dict.fromkeys(["level", "score", "duration_ms"], INTEGER),
-    "price": FLOAT,
-    **{f"a{number}_{name}": types for number in range(TYPES) for name, types in CUSTOM.items()},
-}
+MILLISECONDS = ("BIGINT", "Int64")
+
+
+def reference_columns(custom_types: Iterable[int]) -> Columns:
+    """Returns the fields of the reference game's lines, with the properties of the given custom types."""
+    return {
+        "event_time_ms": MILLISECONDS,
+        **dict.fromkeys(["player_id", "event_id", "session_id"], TEXT),
+        **dict.fromkeys(["event_type", "platform", "build", "locale", "country", "device", "item"], LABEL),
+        **dict.fromkeys(["level", "score", "duration_ms"], INTEGER),
+        "price": FLOAT,
+        **{f"a{number}_{name}": types for number in custom_types for name, types in CUSTOM.items()},
+    }
+
+
+def history(tools: Tools, sessions_per_day: int) -> Generator[bytes]:
+    return generate(tools, f"--days={DAYS}", f"--sessions={sessions_per_day}", f"--types={TYPES}", f"--end-ms={END_MS}")
 
 
 class DuckDB:
-    def __init__(self, directory: Path) -> None:
+    """A table of events. The first of `columns` is the time in Unix milliseconds, for `event_time` and `ts_ms`."""
+
+    def __init__(self, directory: Path, columns: Columns) -> None:
         self.connection = duckdb.connect(directory / "events.duckdb")
-        columns = ", ".join(f"{name} {types[0]}" for name, types in COLUMNS.items() if name != "event_time_ms")
-        self.query(f"CREATE TABLE events (event_time TIMESTAMP, {columns})")
+        self.types = {name: types[0] for name, types in columns.items()}
+        self.time, *others = columns
+        declared = ", ".join(f'"{name}" {self.types[name]}' for name in others)
+        self.query(f"CREATE TABLE events (event_time TIMESTAMP, ts_ms BIGINT, {declared})")
 
     def load(self, piece: Path) -> None:
-        columns = {name: types[0] for name, types in COLUMNS.items()}
-        self.query(f"""INSERT INTO events SELECT epoch_ms(event_time_ms), * EXCLUDE (event_time_ms)
-            FROM read_ndjson('{piece}', columns = {columns})""")
+        self.query(
+            f"INSERT INTO events SELECT epoch_ms({self.time}), * FROM read_ndjson('{piece}', columns = {self.types})"
+        )
+
+    def compact(self) -> None:
+        self.query("CHECKPOINT")
 
     def query(self, sql: str) -> Rows:
         return self.connection.execute(sql).fetchall()
 
 
 class ClickHouse:
-    def __init__(self, session: Session) -> None:
+    """A table of events with the same columns as `DuckDB`."""
+
+    def __init__(self, session: Session, columns: Columns) -> None:
         self.session = session
-        columns = ", ".join(f"{name} {types[1]}" for name, types in COLUMNS.items() if name != "event_time_ms")
+        self.time = next(iter(columns))
+        self.fields = [f'"{name}" {types[1]}' for name, types in columns.items()]
+        declared = ", ".join(self.fields[1:])
         for setting in ("session_timezone = 'UTC'", "output_format_json_quote_64bit_integers = 0"):
             self.query(f"SET {setting}")
         self.query("CREATE DATABASE bench")
         self.query("USE bench")
-        self.query(f"""CREATE TABLE events (event_time DateTime64(3, 'UTC'), {columns})
+        self.query(f"""CREATE TABLE events (event_time DateTime64(3, 'UTC'), ts_ms Int64, {declared})
             ENGINE = MergeTree ORDER BY (toDate(event_time), event_type, player_id)""")
 
     def load(self, piece: Path) -> None:
-        columns = ", ".join(f"{name} {types[1]}" for name, types in COLUMNS.items())
-        self.query(f"""INSERT INTO events SELECT fromUnixTimestamp64Milli(event_time_ms), * EXCEPT (event_time_ms)
-            FROM file('{piece}', JSONEachRow, '{columns}')""")
+        self.query(f"""INSERT INTO events SELECT fromUnixTimestamp64Milli({self.time}), *
+            FROM file('{piece}', JSONEachRow, '{", ".join(self.fields)}')""")
+
+    def compact(self) -> None:
+        self.query("OPTIMIZE TABLE events FINAL")
 
     def query(self, sql: str) -> Rows:
         return [tuple(json.loads(line)) for line in self.session.query(sql, "JSONCompactEachRow").bytes().splitlines()]
@@ -95,6 +118,8 @@ def comparable(rows: Rows) -> Rows:
     def plain(value: object) -> object:
         if isinstance(value, datetime):
             return str(value.replace(tzinfo=None))
+        if isinstance(value, date):
+            return str(value)
         return float(value) if isinstance(value, Decimal) else value
 
     return sorted(tuple(map(plain, row)) for row in rows)
@@ -134,18 +159,18 @@ def compare(engines: Mapping[str, Engine], rounds: int) -> list[Figure]:
 
 def run(tools: Tools, sessions_per_day: int = SESSIONS_PER_DAY, rounds: int = ROUNDS) -> list[Figure]:
     with scratch() as name, Session(f"{name}/chdb") as session, node(tools, name) as server:
-        duck, house = DuckDB(Path(name)), ClickHouse(session)
+        columns = reference_columns(range(TYPES))
+        duck, house = DuckDB(Path(name), columns), ClickHouse(session, columns)
         create_game(tools, [server], GAME, shards=8, replicas=1)
         target = ["--addr", server.grpc, "--game", GAME]
-        options = [f"--days={DAYS}", f"--sessions={sessions_per_day}", f"--types={TYPES}", f"--end-ms={END_MS}"]
-        for piece in pieces(generate(tools, *options), Path(name)):
+        for piece in pieces(history(tools, sessions_per_day), Path(name)):
             subprocess.run([tools.galoo, "import", *target, piece], check=True)
             duck.load(piece)
             house.load(piece)
 
         subprocess.run([tools.galoo, "compact", *target], check=True)
-        duck.query("CHECKPOINT")
-        house.query("OPTIMIZE TABLE events FINAL")
+        duck.compact()
+        house.compact()
         await_idle([server.process.pid], IDLE_SECONDS)
         peak = Figure("peak memory of the load, Galoo, MiB", [server.peak_mib()])
 
