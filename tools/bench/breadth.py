@@ -1,8 +1,10 @@
-"""Every read and write of a backend, through each interface, beside PostgreSQL or Redis.
+"""Every read and write of a backend, and the scans of an analyst, beside PostgreSQL, Redis, DuckDB or ClickHouse.
 
 Usage on its own, after `.ci/setup breadth`: breadth.py GALOO [OPTIONS]
 
-A case is named INTERFACE/OPERATION, and breadth_cases.py has the table of cases. The interfaces and their peers are:
+The cases whose names start with scan/ are scans, and breadth_scans.py has their method. The others are calls.
+
+A call is named INTERFACE/OPERATION, and breadth_cases.py has the table of cases. The interfaces and their peers are:
 
     python, node, go   the SDK, beside psycopg, pg or pgx with prepared statements
     sql, sql-text      psycopg on both systems, with prepared statements or with literals in the text
@@ -28,81 +30,46 @@ import json
 import math
 import random
 import re
+import shutil
 import signal
 import statistics
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from breadth_cases import CASES
 from breadth_data import PLAYERS_MIN, REDIS_KEYS, Game
 from breadth_model import BASELINE, GALOO, Case, Quantity, Side
-from breadth_stage import FAILURES, PROGRAMS, Stage
+from breadth_results import REFERENCE, Result, print_results
+from breadth_scan_cases import SCANS, Scan
+from breadth_scan_data import EVENTS_MIN, Size
+from breadth_scans import measure_scans
+from breadth_stage import PROGRAMS, Stage, print_addresses
 from harness import Figure, Tools, scratch
 from load_generator import positive, positive_integer, progress, run_from_make
 from rounds import rotated
-from store_servers import GAME, Galoo
-from tables import number, print_table, ratios, spread
+from tables import number, spread
 
 SIZES = {"small": 2_000, "large": 200_000}
-FULL = {"rounds": 5, "seconds": 2, "sizes": list(SIZES.values())}
-QUICK = {"rounds": 3, "seconds": 0.5, "sizes": [SIZES["large"]]}
+FULL = {"rounds": 5, "seconds": 2}
+QUICK = {"rounds": 3, "seconds": 0.5}
+# For a size that gives no number of events.
+EVENTS_PER_PLAYER = 20 / 3
 CHECKED_CALLS = 3
 # A median latency needs fewer calls than a rate, so its runs have this share of `--seconds`.
 LATENCY_SHARE = 0.25
 # The first warm-up of Node.js lasts this many runs, for its JIT compiler.
 JIT_WARM_UP_RUNS = 3
-# The side that the ratios are divided by.
-REFERENCE = "reference"
 
 
-@dataclass
-class Measurement:
-    """A case on a game of one size. `values` and `cpu_us` have the rounds of each side."""
+@dataclass(kw_only=True)
+class Measurement(Result):
+    """The rounds of a call on a game of one size."""
 
     case: Case
-    players: int
     sides: dict[str, Side]
-    values: dict[str, list[float]] = field(default_factory=dict)
-    cpu_us: dict[str, list[float]] = field(default_factory=dict)
-    error: str | None = None
-
-    @contextlib.contextmanager
-    def recording_failure(self) -> Iterator[None]:
-        try:
-            yield
-        except FAILURES as error:
-            self.error = str(error) or repr(error)
-            progress(f"{self.case.name} FAILED: {self.error}")
-
-    def figure(self) -> Figure:
-        case = self.case
-        goal = None if case.limit is None else (">=" if case.quantity is Quantity.RATE else "<=", case.limit)
-        return Figure(f"{case.name}, {self.players:,} players", self.ratios(REFERENCE), goal)
-
-    def ratios(self, side: str) -> list[float]:
-        return ratios(self.values[GALOO], self.values[side]) if side in self.values else []
-
-    def cost(self) -> float:
-        return math.inf if self.error else self.case.cost(statistics.median(self.ratios(REFERENCE)))
-
-    def row(self) -> list[str]:
-        case = self.case
-        start = [case.name, f"{self.players:,}"]
-        if self.error:
-            return [*start, "-", "-", "FAILED", *["-"] * (7 if BASELINE in self.sides else 5)]
-        figure = self.figure()
-        limit = "{} {:g}".format(*figure.goal) if figure.goal else "-"
-        result = "-" if not figure.goal else "missed" if figure.missed() else "met"
-        sides = (GALOO, REFERENCE)
-        cpu = " / ".join(number(statistics.median(self.cpu_us[side])) for side in sides)
-        cells = [spread(figure.values), limit, result, *(spread(self.values[side]) for side in sides)]
-        cells += [case.quantity.value, case.reference.system, cpu]
-        if BASELINE in self.sides:
-            cells += [spread(self.values[BASELINE]), spread(self.ratios(BASELINE))]
-        return [*start, *cells]
 
 
 def check(stage: Stage, measurement: Measurement) -> None:
@@ -214,12 +181,7 @@ def hold(stage: Stage, measurements: Sequence[Measurement], args: argparse.Names
     with contextlib.ExitStack() as stack:
         for system in stage.servers:
             server = stack.enter_context(stage.resumed(system))
-            if not isinstance(server, Galoo):
-                print(f"{system}: pid={server.pids[0]} {server.addresses[0]}")
-                continue
-            for node, pid in zip(server.nodes, server.pids, strict=True):
-                listeners = (f"{listener}={node.address(listener)}" for listener in node.ports)
-                print(f"{system}: pid={pid} game={GAME}", *listeners)
+            print_addresses(system, server)
         progress("holding until interrupted")
         while args.loop:
             for measurement in measurements:
@@ -230,63 +192,74 @@ def hold(stage: Stage, measurements: Sequence[Measurement], args: argparse.Names
         signal.pause()
 
 
-def selected_cases(args: argparse.Namespace) -> list[Case]:
-    cases = [
-        case for case in CASES if (args.only.search(case.name) if args.only else case.is_headline or not args.quick)
+def selected[T: (Case, Scan)](cases: Sequence[T], args: argparse.Namespace) -> list[T]:
+    return [
+        case for case in cases if (args.only.search(case.name) if args.only else case.is_headline or not args.quick)
     ]
-    if not cases:
-        raise SystemExit(f"no case matches {args.only.pattern!r}; --list prints the names")
-    return cases
 
 
-def sides_of(case: Case, args: argparse.Namespace) -> dict[str, Side]:
+def planned(case: Case, players: int, args: argparse.Namespace) -> Measurement:
     baseline = {BASELINE: replace(case.galoo, system=BASELINE)} if args.baseline else {}
-    return {GALOO: case.galoo, REFERENCE: case.reference, **baseline}
+    sides = {GALOO: case.galoo, REFERENCE: case.reference, **baseline}
+    size = f"{players:,} players"
+    return Measurement(case.name, size, case.limit, case.quantity, case.reference.system, case=case, sides=sides)
 
 
-def print_results(measurements: Sequence[Measurement], args: argparse.Namespace) -> None:
-    header = ["case", "players", "ratio", "limit", "result", "Galoo", "reference", "unit", "reference is"]
-    header += ["server CPU, µs/call", *(["baseline", "Galoo / baseline"] if args.baseline else [])]
-    ended = [each for each in measurements if each.values or each.error]
-    rows = [each.row() for each in sorted(ended, key=Measurement.cost, reverse=True)]
-    print_table(f"Galoo / reference, worst first. Median (min-max) of {args.rounds} rounds.", header, rows)
-    for each in ended:
-        if each.error:
-            print(f"FAILED {each.case.name}, {each.players:,} players: {each.error.splitlines()[-1]}")
-
-
-def measure_all(tools: Tools, args: argparse.Namespace) -> list[Measurement]:
-    for name, value in (QUICK if args.quick else FULL).items():
-        if getattr(args, name) is None:
-            setattr(args, name, value)
-    cases = selected_cases(args)
-    if args.list:
-        print(*(case.name for case in cases), sep="\n")
-        return []
-    # SystemExit would count as the failure of one case.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+def measure_calls(tools: Tools, cases: Sequence[Case], args: argparse.Namespace, results: list[Result]) -> None:
     if any(case.galoo.caller == "go" for case in cases):
         subprocess.run([Path(__file__).parent / "loadgen/build", PROGRAMS["go"][0]], check=True)
 
-    is_held = args.hold or args.loop
-    sizes = sorted(set(args.sizes))[-1 if is_held else 0 :]
+    sizes = sorted({size.players for size in args.sizes} if args.sizes else SIZES.values())
+    sizes = sizes[-1:] if args.hold or (args.quick and not args.sizes) else sizes
     binaries = {GALOO: tools.galoo, BASELINE: args.baseline}
-    measurements: list[Measurement] = []
+    for players in sizes:
+        with scratch() as files:
+            game = Game(Path(files), players)
+            for nodes in sorted({case.nodes for case in cases if case.nodes == 1 or players == sizes[-1]}):
+                progress(f"{players:,} players on {nodes} node{'s' if nodes > 1 else ''}")
+                staged = [planned(case, players, args) for case in cases if case.nodes == nodes]
+                results += staged
+                has_redis_port = any(REDIS_KEYS in each.case.needs for each in staged)
+                with scratch() as directory, contextlib.ExitStack() as stack:
+                    stage = Stage(game, nodes, binaries, has_redis_port, directory, stack)
+                    (hold if args.hold else compare)(stage, staged, args)
+
+
+def measure_all(tools: Tools, args: argparse.Namespace) -> list[Result]:
+    for name, value in (QUICK if args.quick else FULL).items():
+        if getattr(args, name) is None:
+            setattr(args, name, value)
+    args.hold |= args.loop
+    if args.data and not Path(args.data).is_file():
+        raise SystemExit(f"--data: {args.data} is not a file")
+    # `make bench` names a default file, which need not exist.
+    data = args.data or (tools.data if tools.data and Path(tools.data).is_file() else None)
+    workload = args.workload or tools.workload or str(Path(tools.galoo).absolute().with_name("galoo-workload"))
+    tools = Tools(tools.galoo, None, workload, data)
+
+    calls = [] if args.scans else selected(CASES, args)
+    scans = [] if args.calls else selected([scan for scan in SCANS if data or not scan.needs_file], args)
+    if not calls and not scans:
+        raise SystemExit(f"no case matches {args.only.pattern!r}; --list prints the names, and real events need --data")
+    if args.list:
+        print(*(case.name for case in calls), *(scan.name for scan in scans), sep="\n")
+        return []
+    if calls and scans and args.hold:
+        raise SystemExit("--hold and --loop serve either calls or scans; add --calls or --scans")
+    if any(scan.needs_generator for scan in scans) and not shutil.which(workload):
+        raise SystemExit(f"the reference game needs {workload}; give the path of galoo-workload with --workload")
+
+    # SystemExit would count as the failure of one case.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    results: list[Result] = []
     try:
-        for players in sizes:
-            with scratch() as files:
-                game = Game(Path(files), players)
-                for nodes in sorted({case.nodes for case in cases if case.nodes == 1 or players == sizes[-1]}):
-                    progress(f"{players:,} players on {nodes} node{'s' if nodes > 1 else ''}")
-                    staged = [Measurement(case, players, sides_of(case, args)) for case in cases if case.nodes == nodes]
-                    measurements += staged
-                    has_redis_port = any(REDIS_KEYS in each.case.needs for each in staged)
-                    with scratch() as directory, contextlib.ExitStack() as stack:
-                        stage = Stage(game, nodes, binaries, has_redis_port, directory, stack)
-                        (hold if is_held else compare)(stage, staged, args)
+        if calls:
+            measure_calls(tools, calls, args, results)
+        if scans:
+            measure_scans(tools, scans, args, results)
     finally:
-        print_results(measurements, args)
-    return measurements
+        print_results(results, args.rounds, has_baseline=bool(args.baseline))
+    return results
 
 
 def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
@@ -297,11 +270,17 @@ def benchmark(tools: Tools, args: argparse.Namespace) -> list[Figure]:
     return [figure for each in measurements if (figure := each.figure()).missed()]
 
 
-def parse_sizes(text: str) -> list[int]:
-    sizes = [SIZES.get(word) or int(word) for word in text.split(",")]
-    if min(sizes) < PLAYERS_MIN:
-        raise argparse.ArgumentTypeError(f"a game needs at least {PLAYERS_MIN} players")
-    return sizes
+def parse_size(text: str) -> Size:
+    word, _, events = text.partition(":")
+    players = SIZES.get(word) or int(word)
+    size = Size(players, int(events) if events else max(round(players * EVENTS_PER_PLAYER), EVENTS_MIN))
+    if size.players < PLAYERS_MIN or size.events < EVENTS_MIN:
+        raise argparse.ArgumentTypeError(f"a game needs at least {PLAYERS_MIN} players and {EVENTS_MIN} events")
+    return size
+
+
+def parse_sizes(text: str) -> list[Size]:
+    return [parse_size(word) for word in text.split(",")]
 
 
 def parse_pattern(text: str) -> re.Pattern[str]:
@@ -316,8 +295,13 @@ def parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--only", type=parse_pattern, metavar="REGEX", help="select the cases whose names contain a match")
     add("--list", action="store_true", help="print the names of the selected cases")
-    add("--quick", action="store_true", help=f"use {QUICK} instead of {FULL}, and without --only the headline cases")
-    add("--sizes", type=parse_sizes, help=f"comma-separated numbers of players, or names from {SIZES}")
+    kind = parser.add_mutually_exclusive_group().add_argument
+    kind("--calls", action="store_true", help="omit the scans")
+    kind("--scans", action="store_true", help="run only the scans")
+    add("--quick", action="store_true", help=f"use {QUICK}, not {FULL}, one size, and without --only the headlines")
+    add("--sizes", type=parse_sizes, help=f"comma-separated PLAYERS[:EVENTS]; PLAYERS may be a name from {SIZES}")
+    add("--data", metavar="FILE", help="real events for the scans, as NDJSON that may be compressed with zstd")
+    add("--workload", metavar="PATH", help="the galoo-workload binary (default: in the directory of GALOO)")
     add("--rounds", type=positive_integer, help="runs of each side of a case")
     add("--seconds", type=positive, help="length of a run; a quarter of it for the latency of one client")
     add("--baseline", metavar="GALOO", help="a second galoo binary, which joins the rounds")

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 GALOO, BASELINE, POSTGRES, REDIS = "galoo", "baseline", "postgres", "redis"
+DUCKDB, CLICKHOUSE = "duckdb", "clickhouse"
 
 # A description of a call, which callers/calls.py explains.
 Call = Mapping[str, object]
@@ -101,7 +102,3 @@ class Case:
     clients: int = 1
     nodes: int = 1
     is_headline: bool = False
-
-    def cost(self, ratio: float) -> float:
-        """Converts a ratio so that a higher one is worse."""
-        return 1 / ratio if self.quantity is Quantity.RATE else ratio

@@ -34,6 +34,21 @@ PROGRAMS = {
 FAILURES = (Exception, SystemExit)
 
 
+def sql_url(server: Server, game: str = GAME) -> str:
+    if isinstance(server, Galoo):
+        return f"postgresql://galoo@{server.nodes[0].address('pg')}/{game}?sslmode=disable"
+    return server.addresses[0]
+
+
+def print_addresses(system: str, server: Server, game: str = GAME) -> None:
+    if not isinstance(server, Galoo):
+        print(f"{system}: pid={server.pids[0]} {server.addresses[0]}", flush=True)
+        return
+    for node, pid in zip(server.nodes, server.pids, strict=True):
+        listeners = (f"{listener}={node.address(listener)}" for listener in node.ports)
+        print(f"{system}: pid={pid} game={game}", *listeners, sql_url(server, game), flush=True)
+
+
 def target(server: Server, client: str) -> dict[str, object]:
     """Returns what a caller needs to reach a server with a kind of client."""
     match server, client:
@@ -42,7 +57,7 @@ def target(server: Server, client: str) -> dict[str, object]:
         case Galoo(), "cli":
             return {"addresses": server.addresses, "game": GAME, "program": server.tools.galoo}
         case Galoo(), "sql" | "sql-text":
-            return {"addresses": [f"postgresql://galoo@{server.nodes[0].address('pg')}/{GAME}?sslmode=disable"]}
+            return {"addresses": [sql_url(server)]}
         case Postgres(), "psql":
             return {"addresses": server.addresses, "program": f"{server.bin}/psql"}
         case _, "redis":
