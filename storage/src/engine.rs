@@ -94,6 +94,14 @@ pub enum Change {
     DeleteRange(Family, Range<Vec<u8>>),
 }
 
+impl Change {
+    /// Returns the column family of the changed rows.
+    pub fn family(&self) -> Family {
+        let (Self::Put(family, ..) | Self::Delete(family, _) | Self::DeleteRange(family, _)) = self;
+        *family
+    }
+}
+
 /// Changes that are applied atomically and in order.
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
@@ -195,6 +203,11 @@ pub trait Reader: Send + Sync {
         None
     }
 
+    /// Returns the snapshot's access to the cached columns of a keyspace's player state, if it has any.
+    fn cached_columns(&self, _keyspace: Keyspace) -> Option<cached::CachedColumns> {
+        None
+    }
+
     /// Returns the rows of `[range.start, range.end)`.
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>>;
 }
@@ -210,6 +223,8 @@ pub struct Load {
     pub pinned_bytes: u64,
     /// The size of the row cache's entries, in bytes.
     pub row_cache_bytes: u64,
+    /// The size of the cached columns of player state, in bytes.
+    pub column_cache_bytes: u64,
     /// The memory of table readers outside the block cache, in bytes.
     pub table_reader_bytes: u64,
     /// Whether writes are stalled until flushes or compactions catch up.

@@ -86,7 +86,7 @@ pub(crate) const DELETIONS: u8 = 13;
 pub(crate) const LEADERBOARDS: u8 = 0x10;
 
 pub(crate) const ROW: u8 = 0;
-const CELL: u8 = 1;
+pub(crate) const CELL: u8 = 1;
 const OVERFLOW_CELL: u8 = 2;
 pub(crate) const PAST_ENTRY: u8 = 3;
 
@@ -512,6 +512,19 @@ pub fn cells(keyspace: Keyspace, player: &str, selection: &Selection<'_>) -> Ran
             qualified(qualifiers.start)..end
         }
     }
+}
+
+/// Returns the token in a key of the cells column family.
+pub(crate) fn cell_token(key: &[u8]) -> Option<Token> {
+    take_u64(&mut key.get(8..)?).map(Token)
+}
+
+/// Returns the part of a [cell's key](cell) that follows its player.
+pub(crate) fn cell_name(family: &str, qualifier: &str) -> Vec<u8> {
+    let mut name = vec![cell_tag(family)];
+    push_text(&mut name, family.as_bytes());
+    push_text(&mut name, qualifier.as_bytes());
+    name
 }
 
 /// The key of a cell.

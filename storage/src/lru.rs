@@ -43,6 +43,12 @@ impl<K: Clone + Eq + Hash, V> Lru<K, V> {
         Some(&entry.value)
     }
 
+    /// Returns the most recently used value that `matches`, and marks it as used. It tests the entries one by one.
+    pub(crate) fn find(&mut self, matches: impl Fn(&K, &V) -> bool) -> Option<&V> {
+        let key = self.entries.iter().find(|(key, entry)| matches(key, &entry.value))?.0.clone();
+        self.get(&key)
+    }
+
     /// Inserts or replaces a value, then evicts down to the limit. A value above the limit empties the cache.
     pub(crate) fn put(&mut self, key: K, value: V, size: usize) {
         self.uses += 1;

@@ -74,6 +74,8 @@ mod remote;
 mod retention;
 #[path = "model/rollups.rs"]
 mod rollups;
+#[path = "model/row_columns.rs"]
+mod row_columns;
 #[path = "model/row_files.rs"]
 mod row_files;
 #[path = "model/rows.rs"]
@@ -129,7 +131,7 @@ use galoo_storage::{
     scan::{Column, EventFilter},
     segment::{Layout, SegmentFiles},
     shard::{Checksum, Shard},
-    view::{Source, View},
+    view::{Events, Source, View},
 };
 use proptest::{prelude::*, test_runner::TestRunner};
 use prost::Message;
@@ -565,6 +567,21 @@ fn check_reads(view: &View, events: &[(u64, Event)]) {
         let expected = events.iter().map(|(seq, _)| *seq).rev().filter(|seq| *seq < after);
         assert_eq!(seqs.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
     }
+    // Each read ends early, and leaves the rest of a segment in the cache for the next.
+    let pages = |start: u64, page: &dyn Fn(Seq) -> Events| {
+        let mut seqs: Vec<u64> = Vec::new();
+        loop {
+            let count = seqs.len();
+            let next = page(Seq(seqs.last().copied().unwrap_or(start))).take(events.len() / 3 + 1);
+            seqs.extend(next.map(|event| event.expect("reads").seq));
+            if seqs.len() == count {
+                return seqs.into_iter();
+            }
+        }
+    };
+    let seqs = events.iter().map(|(seq, _)| *seq);
+    assert!(pages(0, &|seq| view.events_after(seq, EventFilter::default())).eq(seqs.clone()));
+    assert!(pages(u64::MAX, &|seq| view.events_before(seq, EventFilter::default())).eq(seqs.rev()));
     for player in 0..4u8 {
         let player = format!("p{player}");
         for (direction, limit) in [(Direction::Forward, 1_000), (Direction::Backward, 3)] {

@@ -207,6 +207,11 @@ impl Memory {
     pub fn row_cache(&self) -> usize {
         self.block_cache / 2
     }
+
+    /// Returns the part of [`Self::segment_pages`] that caches columns of player state.
+    pub fn state_columns(&self) -> usize {
+        self.segment_pages / 2
+    }
 }
 
 impl Default for Memory {

@@ -4,9 +4,10 @@
 //! It may still return a row that a compaction has dropped as unreadable, as a replica that compacts later would, and
 //! a released snapshot may still find a cached row instead of failing. Scans bypass it.
 //!
-//! [`rows`] explains how it stays consistent with concurrent writes.
+//! [`rows`] explains how it stays consistent with concurrent writes. Scans of player state have a cache of [`columns`].
 
 mod clock;
+pub(crate) mod columns;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,11 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use galoo_proto::{Hlc, Keyspace};
 use smallvec::SmallVec;
 
-use self::rows::{RowCache, Tick};
+pub use self::columns::CachedColumns;
+use self::{
+    columns::ColumnCache,
+    rows::{RowCache, Tick},
+};
 use super::{Direction, Engine, Family, Load, Pin, Reader, Rows, SparseRange, WriteBatch};
 use crate::{Result, scan::Step};
 
@@ -24,12 +29,19 @@ use crate::{Result, scan::Step};
 pub struct CachedEngine {
     engine: Arc<dyn Engine>,
     cache: Arc<RowCache>,
+    columns: Option<Arc<ColumnCache>>,
 }
 
 impl CachedEngine {
     /// Wraps `engine` with an empty cache of about `bytes_max`. `seed` seeds the hash of the keys.
     pub fn new(engine: Arc<dyn Engine>, bytes_max: usize, seed: u64) -> Self {
-        Self { engine, cache: Arc::new(RowCache::new(bytes_max, seed)) }
+        Self { engine, cache: Arc::new(RowCache::new(bytes_max, seed)), columns: None }
+    }
+
+    /// Adds a cache of about `bytes_max` for the columns of player state.
+    #[must_use]
+    pub fn with_columns(self, bytes_max: usize) -> Self {
+        Self { columns: (bytes_max > 0).then(|| Arc::new(ColumnCache::new(bytes_max))), ..self }
     }
 
     fn latest(&self) -> Lookup<'_> {
@@ -39,7 +51,8 @@ impl CachedEngine {
     fn snapshot_with(&self, take: fn(&dyn Engine) -> Arc<dyn Reader>) -> Arc<dyn Reader> {
         // The clock is read first, so the snapshot has every write that ended by then.
         let at = self.cache.now();
-        Arc::new(CachedSnapshot { snapshot: take(self.engine.as_ref()), cache: self.cache.clone(), at })
+        let snapshot = take(self.engine.as_ref());
+        Arc::new(CachedSnapshot { snapshot, cache: self.cache.clone(), columns: self.columns.clone(), at })
     }
 }
 
@@ -128,9 +141,13 @@ impl Reader for CachedEngine {
 
 impl Engine for CachedEngine {
     fn write(&self, batch: WriteBatch) -> Result<()> {
+        let marks = self.columns.as_ref().and_then(|columns| Some((columns, columns.begin_write(&batch)?)));
         let write = self.cache.begin_write(&batch);
         let written = self.engine.write(batch);
-        self.cache.end_write(write, written.is_ok());
+        let ended = self.cache.end_write(write, written.is_ok());
+        if let Some((columns, marks)) = marks {
+            columns.end_write(marks, ended);
+        }
         written
     }
 
@@ -191,7 +208,8 @@ impl Engine for CachedEngine {
     }
 
     fn load(&self) -> Result<Load> {
-        Ok(Load { row_cache_bytes: self.cache.bytes() as u64, ..self.engine.load()? })
+        let column_cache_bytes = self.columns.as_ref().map_or(0, |columns| columns.bytes() as u64);
+        Ok(Load { row_cache_bytes: self.cache.bytes() as u64, column_cache_bytes, ..self.engine.load()? })
     }
 }
 
@@ -199,6 +217,7 @@ impl Engine for CachedEngine {
 struct CachedSnapshot {
     snapshot: Arc<dyn Reader>,
     cache: Arc<RowCache>,
+    columns: Option<Arc<ColumnCache>>,
     at: Tick,
 }
 
@@ -215,6 +234,10 @@ impl Reader for CachedSnapshot {
 
     fn columns_stamp(&self, keyspace: Keyspace) -> Option<u64> {
         self.cache.columns_stamp(keyspace, self.at)
+    }
+
+    fn cached_columns(&self, keyspace: Keyspace) -> Option<CachedColumns> {
+        Some(CachedColumns { cache: self.columns.clone()?, keyspace, at: self.at, patched: Vec::new() })
     }
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>> {

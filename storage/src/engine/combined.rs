@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use galoo_proto::Keyspace;
 
-use super::{Direction, Family, Pin, Reader, Rows};
+use super::{Direction, Family, Pin, Reader, Rows, cached::CachedColumns};
 use crate::{Result, key::keyspace_of, view::View};
 
 /// The snapshots of several views, which may have been taken at different times.
@@ -49,6 +49,10 @@ impl Reader for CombinedReader {
 
     fn visit_cached(&self, family: Family, key: &[u8], visit: &mut dyn FnMut(Option<&[u8]>)) -> bool {
         self.snapshot_of(key).visit_cached(family, key, visit)
+    }
+
+    fn cached_columns(&self, keyspace: Keyspace) -> Option<CachedColumns> {
+        self.snapshots.get(&keyspace)?.cached_columns(keyspace)
     }
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {

@@ -2,7 +2,12 @@
 
 use std::{cmp::Ordering, collections::BTreeMap, iter::Peekable, ops::Range, sync::Arc};
 
-use super::{Change, Direction, Family, Pin, Reader, Rows, WriteBatch};
+use galoo_proto::{Keyspace, Token};
+
+use super::{
+    Change, Direction, Family, Pin, Reader, Rows, WriteBatch,
+    cached::{CachedColumns, columns::changed_token},
+};
 use crate::Result;
 
 /// The changes of one column family.
@@ -25,11 +30,15 @@ impl Patch {
 pub(crate) struct PatchedReader {
     base: Arc<dyn Reader>,
     patches: [Patch; Family::ALL.len()],
+    /// The rows whose cells have changed, or `None` if a change spans several tokens.
+    changed_rows: Option<Vec<(Keyspace, Token)>>,
 }
 
 impl PatchedReader {
     pub(crate) fn new(base: Arc<dyn Reader>, batch: WriteBatch) -> Self {
         let mut patches: [Patch; Family::ALL.len()] = Default::default();
+        let of_cells = batch.changes.iter().filter(|change| change.family() == Family::Cells);
+        let changed_rows = of_cells.map(changed_token).collect();
         for change in batch.changes {
             match change {
                 Change::Put(family, key, value) => drop(patches[family as usize].rows.insert(key, Some(value))),
@@ -40,7 +49,7 @@ impl PatchedReader {
                 }
             }
         }
-        Self { base, patches }
+        Self { base, patches, changed_rows }
     }
 }
 
@@ -72,6 +81,13 @@ impl Reader for PatchedReader {
         };
         visit(value);
         true
+    }
+
+    fn cached_columns(&self, keyspace: Keyspace) -> Option<CachedColumns> {
+        let mut columns = self.base.cached_columns(keyspace)?;
+        let own = self.changed_rows.as_ref()?.iter().filter(|(changed, _)| *changed == keyspace);
+        columns.patched.extend(own.map(|(_, token)| *token));
+        Some(columns)
     }
 
     fn rows(&self, family: Family, range: Range<&[u8]>, direction: Direction) -> Result<Box<dyn Rows + '_>> {

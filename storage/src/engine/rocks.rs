@@ -380,6 +380,7 @@ impl Engine for RocksEngine {
             block_cache_bytes: self.cache.get_usage() as u64,
             pinned_bytes: self.pinned_bytes(),
             row_cache_bytes: 0,
+            column_cache_bytes: 0,
             table_reader_bytes: all(properties::ESTIMATE_TABLE_READERS_MEM)?,
             writes_stopped: self.db.property_int_value(properties::IS_WRITE_STOPPED)?.unwrap_or(0) > 0,
             slowed_to: self.db.property_int_value(properties::ACTUAL_DELAYED_WRITE_RATE)?.unwrap_or(0),

@@ -9,10 +9,11 @@ mod effort;
 pub(crate) mod lookup;
 mod player_set;
 mod read_stats;
+pub(crate) mod sorted;
 
 use std::ops::{Range, RangeInclusive};
 
-use galoo_proto::{Token, TokenRange};
+use galoo_proto::{Hlc, Token, TokenRange};
 
 pub use self::{
     bits::{bits_where, changes},
@@ -46,6 +47,8 @@ pub struct EventFilter {
     pub event_types: Option<Vec<String>>,
     /// The range of sequence numbers to include.
     pub seqs: RangeInclusive<u64>,
+    /// The scan may omit the events whose ingest time is outside this range, in Unix milliseconds.
+    pub ingest_ms: Range<i64>,
     /// Property conditions that each event must satisfy.
     pub conditions: Vec<Condition>,
     /// Conditions used only to prune pages in which no event can match. Individual events are not tested.
@@ -63,6 +66,7 @@ impl Default for EventFilter {
             tokens: TokenRange::FULL,
             event_types: None,
             seqs: 0..=u64::MAX,
+            ingest_ms: i64::MIN..i64::MAX,
             conditions: Vec::new(),
             page_conditions: Vec::new(),
             lookups: Vec::new(),
@@ -78,6 +82,11 @@ impl EventFilter {
 
     pub(crate) fn overlaps(&self, time_min_ms: i64, time_max_ms: i64) -> bool {
         self.time_ms.start <= time_max_ms && time_min_ms < self.time_ms.end
+    }
+
+    /// Returns whether an event that was ingested between two HLCs may pass.
+    pub(crate) fn overlaps_ingest(&self, first: Hlc, last: Hlc) -> bool {
+        self.ingest_ms.start <= last.millis().cast_signed() && first.millis().cast_signed() < self.ingest_ms.end
     }
 
     pub(crate) fn takes_token_of(&self, player: &str) -> bool {

@@ -49,10 +49,12 @@ pub use crate::{
         cells::{CellQuery, PageBounds, RowCells, StateScan, newest, stored_cells},
         history::{HistoryPage, HistoryQuery},
         rollback::RollbackPlan,
+        row_columns::{ROW_SECTIONS, RowColumn},
         row_filter::{Ids, RowFilter},
         rows::FamilyPage,
         sparse::SparseRanges,
         transactions::is_locked,
+        values::ValueBuilder,
     },
 };
 

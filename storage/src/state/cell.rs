@@ -219,6 +219,16 @@ impl CurrentCell {
         expires.ok_or_else(|| Error::row("cell", "malformed"))
     }
 
+    /// Decodes only the newest value of an engine row, which must not be a tombstone.
+    pub(crate) fn newest_of(row: &[u8]) -> Result<Value> {
+        let in_list = || {
+            let (length, rest) = take(VALUES, row)?.1.get(8..)?.split_first_chunk::<4>()?;
+            rest.get(..u32::from_be_bytes(*length) as usize)
+        };
+        let value = take(VALUE, row).map(|(_, value)| value).or_else(in_list);
+        decode_value("cell", value.ok_or_else(|| Error::row("cell", "malformed"))?)
+    }
+
     /// Returns whether an engine row has the mark [`PERMANENT`].
     pub(crate) fn is_permanent(row: &[u8]) -> bool {
         take(VALUES, row).and_then(|(_, mut rest)| take_u64(&mut rest)) == Some(PERMANENT.0)

@@ -212,6 +212,7 @@ impl GameModel {
         if !matches!(step, GameStep::Feature(_) | GameStep::Copy(_) | GameStep::Flush | GameStep::BackUp) {
             self.features.iter_mut().for_each(|feature| feature.check(&self.game));
             assert_eq!(self.scrub(), []);
+            self.game.views().iter().for_each(super::row_columns::check_first_cell);
         }
     }
 

@@ -49,6 +49,11 @@ impl Node {
         Self { engine: Arc::default(), dir: tempfile::tempdir().expect("directory") }
     }
 
+    /// Returns the engine of a new process, which has an empty cache of columns.
+    fn open(&self) -> Arc<dyn Engine> {
+        super::row_columns::cached(self.engine.clone(), 64 << 20)
+    }
+
     fn files(&self) -> Arc<SegmentFiles> {
         Arc::new(SegmentFiles::new(self.dir.path()).expect("directory"))
     }
@@ -111,7 +116,7 @@ impl Game {
     pub fn starting_with(first: ShardId) -> Self {
         let node = Node::new();
         let clock = Arc::new(AtomicU64::new(1_000));
-        let world = World::new(node.dir.path(), node.engine.clone(), None);
+        let world = World::new(node.dir.path(), node.open(), None);
         let shard =
             Shard::open(world.engine.clone(), world.files.clone(), KEYSPACE, first, GameId(1), TokenRange::FULL);
         Self {
@@ -362,7 +367,7 @@ impl Game {
 
     /// Opens the shards as a new process would, and replays their logs. `keyspace` locates the primary of a group.
     fn reopen(&mut self, keyspace: impl Fn(ShardId) -> Keyspace) {
-        let engine: Arc<dyn Engine> = self.node.engine.clone();
+        let engine = self.node.open();
         let files = self.node.files();
         files.load_row_files(engine.as_ref()).expect("loads");
         let referenced = referenced_segments(engine.as_ref(), files.keyspaces().expect("lists")).expect("reads");

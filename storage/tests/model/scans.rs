@@ -293,3 +293,29 @@ fn a_player_listed_twice_is_read_once() {
         row_files::catch_up(&world);
     }
 }
+
+/// The pages of a scan by sequence number decode a segment once, and the cached events still obey a later erasure.
+#[test]
+fn a_page_continues_in_the_events_that_the_previous_one_decoded() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = World::new(dir.path(), Arc::new(MemoryEngine::default()), None);
+    world.apply(append(None, busy(0, 1_000)));
+    world.seal();
+    world.build_each();
+    let page = |view: &View, after: u64, filter: EventFilter| {
+        let reads = Arc::new(ReadStats::default());
+        let events = view.clone().counting(reads.clone()).events_after(Seq(after), filter).take(100);
+        let seqs: Vec<u64> = events.map(|event| event.expect("reads").seq).collect();
+        (seqs, reads.counts().any(|(name, bytes)| name == "bytes_read" && bytes > 0))
+    };
+    let before = world.view();
+    assert_eq!(page(&before, 0, EventFilter::default()), (Vec::from_iter(1..=100), true));
+    assert_eq!(page(&before, 100, EventFilter::default()), (Vec::from_iter(101..=200), false));
+    let later = EventFilter { time_ms: 500..i64::MAX, ..EventFilter::default() };
+    assert_eq!(page(&before, 100, later), (Vec::from_iter(1_001..=1_100), true));
+
+    let range = Some(TokenRange::FULL.into());
+    world.apply(Body::ForgetPlayer(ForgetPlayer { range, player_id: "hero".into(), ..Default::default() }));
+    assert_eq!(page(&world.view(), 200, EventFilter::default()).0, Vec::from_iter((202..=400).step_by(2)));
+    assert_eq!(page(&before, 200, EventFilter::default()).0, Vec::from_iter(201..=300));
+}

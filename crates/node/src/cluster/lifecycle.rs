@@ -89,7 +89,8 @@ impl NodeHandle {
         let stored_identity = dir.identity()?;
         let restored = restore::marker(&config.data_dir, stored_identity.as_ref())?;
         let engine = Arc::new(RocksEngine::open(&dir.join("data"), &config.engine_options())?);
-        let engine: Arc<dyn Engine> = Arc::new(CachedEngine::new(engine, config.memory.row_cache(), rand::random()));
+        let engine = CachedEngine::new(engine, config.memory.row_cache(), rand::random());
+        let engine: Arc<dyn Engine> = Arc::new(engine.with_columns(config.memory.state_columns()));
         let node_handle = Self {
             memory_budget: MemoryBudget::new(config.memory.buffers),
             config,

@@ -52,7 +52,8 @@ impl LocalNode {
         let log = Arc::new(SharedLog::open(&node_handle.dir().join("log"), config.log_bytes)?);
         let Memory { segment_pages, segment_readers, .. } = config.memory;
         let (files, cold) = crate::cold::open_files(&config, &identity)?;
-        let files = Arc::new(files.with_pages(segment_pages).with_readers(segment_readers));
+        let files = files.with_pages(segment_pages - config.memory.state_columns());
+        let files = Arc::new(files.with_readers(segment_readers));
         node_handle.dir().sync()?;
 
         let records = log.groups()?;

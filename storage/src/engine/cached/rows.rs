@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// A time of the cache's logical clock.
-pub(super) type Tick = u64;
+pub(crate) type Tick = u64;
 
 /// Marks a hidden entry, together with the tick at which its write began. No reader's tick reaches it.
 const HIDDEN: Tick = 1 << 63;
@@ -331,8 +331,8 @@ impl RowCache {
         }
     }
 
-    /// Shows the new values of a write, or invalidates its entries if it has failed.
-    pub(super) fn end_write(&self, write: Write, succeeded: bool) {
+    /// Shows the new values of a write, or invalidates its entries if it has failed. Returns when it ended.
+    pub(super) fn end_write(&self, write: Write, succeeded: bool) -> Tick {
         let ended = self.tick();
         for (stripe, hash, guard) in write.hidden {
             let mut stripe = self.lock(stripe);
@@ -348,5 +348,6 @@ impl RowCache {
             guard.written.fetch_max(ended, SeqCst);
             guard.writers.fetch_sub(1, SeqCst);
         }
+        ended
     }
 }

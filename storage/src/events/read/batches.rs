@@ -101,7 +101,7 @@ impl View {
     }
 
     /// Restricts a filter to the view's times and tokens, if the source may have events outside of them.
-    fn narrowed(&self, source: &Source, filter: &Arc<EventFilter>) -> Arc<EventFilter> {
+    pub(super) fn narrowed(&self, source: &Source, filter: &Arc<EventFilter>) -> Arc<EventFilter> {
         let read_ms = &self.times_ms;
         let time_ms = &filter.time_ms;
         let exceeds_view = time_ms.start < read_ms.start || read_ms.end < time_ms.end;
@@ -236,6 +236,7 @@ impl Page<'_> {
         let EventFilter { time_ms, seqs, .. } = self.filter;
         if time_ms.contains(&event.time_ms)
             && seqs.contains(&event.seq.0)
+            && self.filter.overlaps_ingest(event.ingest, event.ingest)
             && self.filter.takes_type(event.event_type)
             && self.players.is_none_or(|players| players.contains(event.player))
             && self.filter.takes_token_of(event.player)

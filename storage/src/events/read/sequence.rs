@@ -1,14 +1,10 @@
 //! Reads complete events in ascending or descending sequence order.
 
-use std::{cmp::Reverse, collections::VecDeque, ops::Range, sync::Arc};
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 
-use arrow::{
-    array::AsArray,
-    datatypes::{Int64Type, TimestampMillisecondType, UInt64Type},
-    record_batch::RecordBatch,
-};
+use arrow::record_batch::RecordBatch;
 use galoo_proto::{
-    Hlc, Seq, ShardId,
+    Seq, ShardId, record,
     value::{Event, StoredEvent},
 };
 
@@ -16,8 +12,13 @@ use crate::{
     Result,
     chunk::EventRow,
     engine::Direction,
-    scan::{Column, EventFilter},
-    view::{Source, View},
+    erasure::Erasures,
+    scan::{
+        Column, EventFilter,
+        sorted::{EventColumns, SortedEvents},
+    },
+    segment::{SegmentFile, SegmentScan},
+    view::{Batches, Source, View},
 };
 
 impl View {
@@ -38,7 +39,7 @@ impl View {
         let view = self.clone();
         let columns = Column::event(None);
         let left = (*filter.seqs.start()).max(1)..end;
-        Events { view, columns, filter, direction, left, sources: None, page: Vec::new().into_iter() }
+        Events { view, columns, filter, direction, left, sources: None, part: None, segment_parts: 0 }
     }
 }
 
@@ -52,27 +53,38 @@ pub struct Events {
     left: Range<u64>,
     /// The sources that may hold the unread events, in sequence order. Loaded on the first read.
     sources: Option<VecDeque<Source>>,
-    page: std::vec::IntoIter<StoredEvent>,
+    part: Option<Part>,
+    /// The number of parts that have been read from segments.
+    segment_parts: usize,
 }
 
 /// The approximate size of events held in memory while a segment is read in sequence order, in bytes. Segments are
 /// sorted by player, so each part may touch every page.
 const SEGMENT_PART_BYTES: u64 = 64 << 20;
+/// The size of the first parts of a read. It may want only one page, and the next read finds the rest in the cache.
+const FIRST_PART_BYTES: u64 = 8 << 20;
+/// The number of those parts. A page can begin at the end of one.
+const FIRST_PARTS: usize = 2;
 /// The approximate size of events held in memory while a chunk is read, in bytes. Chunks are in sequence order, but a
 /// run is always decoded from its start and can be this large.
 const CHUNK_PART_BYTES: u64 = 4 << 20;
 
-fn part_bytes(source: &Source) -> u64 {
-    match source {
-        Source::Chunk(_) => CHUNK_PART_BYTES,
-        Source::Segment(_) => SEGMENT_PART_BYTES,
-    }
+/// The matching events of some sequence numbers of one source.
+struct Part {
+    events: Arc<SortedEvents>,
+    /// Indexes in `events`.
+    unread: Range<usize>,
+    /// The erasures that have not been applied to `events`, so that those are the same for all views.
+    hidden: Option<Arc<Erasures>>,
+    /// The segment that caches `events` if the read ends within them.
+    file: Option<Arc<SegmentFile>>,
 }
 
 impl Events {
     /// Sets the columns to read, which must come from [`Column::event`].
-    pub fn with_columns(self, columns: Arc<[Column]>) -> Self {
-        Self { columns, ..self }
+    pub fn with_columns(mut self, columns: Arc<[Column]>) -> Self {
+        self.columns = columns;
+        self
     }
 
     /// Returns the next source and its unread sequence numbers.
@@ -101,75 +113,134 @@ impl Events {
         }
     }
 
-    /// Reads the next part into `page`. Returns false at the end.
+    /// Opens the next part. Returns false at the end.
     fn read_on(&mut self) -> Result<bool> {
         // Check here too, because a scan that matches nothing produces no batches to check on.
         self.view.check_cancelled()?;
+        self.part = None;
         let Some((source, here)) = self.next_source()? else { return Ok(false) };
-        let columns = self.columns.clone();
+        let filter = Arc::new(EventFilter { seqs: here.start..=here.end - 1, ..self.filter.clone() });
 
         // An index returns few events, so the segment need not be read in parts.
-        if matches!(source, Source::Segment(_)) {
-            let filter = Arc::new(EventFilter { seqs: here.start..=here.end - 1, ..self.filter.clone() });
-            if let Some(batches) = self.view.indexed_batches(&source, &columns, &filter)? {
-                let page = batches.iter().flat_map(|batch| stored_events(self.view.shard(), batch)).collect();
-                self.set_page(here, page);
-                return Ok(true);
+        let events = if let Some(batches) = self.view.indexed_batches(&source, &self.columns, &filter)? {
+            SortedEvents::new(self.columns.clone(), filter, batches)
+        } else {
+            let read = |filter: &Arc<EventFilter>| self.view.source_batches(&source, &self.columns, filter);
+            match &source {
+                Source::Chunk(_) => self.first_events(&source, &filter, CHUNK_PART_BYTES, &read)?,
+                Source::Segment(_) if filter.players.is_some() => {
+                    self.first_events(&source, &filter, SEGMENT_PART_BYTES, &read)?
+                }
+                Source::Segment(segment) => return self.read_segment(&source, segment, &filter).map(|()| true),
             }
-        }
-
-        let mut rows = (part_bytes(&source) / source.event_bytes_mean()).clamp(1, here.end - here.start);
-        loop {
-            let part = match self.direction {
-                Direction::Forward => here.start..here.start + rows,
-                Direction::Backward => here.end - rows..here.end,
-            };
-            let filter = Arc::new(EventFilter { seqs: part.start..=part.end - 1, ..self.filter.clone() });
-            if let Some(page) = self.part(&source, &columns, &filter, rows > 1)? {
-                self.set_page(part, page);
-                return Ok(true);
-            }
-            // The events in this part are larger than the source's average, so retry with half as many.
-            rows = rows.div_ceil(2);
-        }
+        };
+        self.open(here, Arc::new(events), None, None);
+        Ok(true)
     }
 
-    /// Makes `page` the next events. It must have all matching events of `part`, which then counts as read.
-    fn set_page(&mut self, part: Range<u64>, mut page: Vec<StoredEvent>) {
+    /// Opens the next part of a segment, which an earlier read may have left in the cache.
+    fn read_segment(&mut self, source: &Source, segment: &record::Segment, filter: &Arc<EventFilter>) -> Result<()> {
+        let here = *filter.seqs.start()..filter.seqs.end() + 1;
+        let filter = self.view.narrowed(source, filter);
+        if !source.may_match(&filter) {
+            self.open(here, Arc::new(SortedEvents::new(self.columns.clone(), filter, Vec::new())), None, None);
+            return Ok(());
+        }
+
+        let file = self.view.file(segment)?;
+        let next = if self.direction == Direction::Forward { here.start } else { here.end - 1 };
+        let (events, file) = match file.cached_events(&self.columns, &filter, next) {
+            Some(events) => (events, None),
+            None => {
+                let read = |filter: &Arc<EventFilter>| -> Result<Batches> {
+                    Ok(Box::new(SegmentScan::open(
+                        file.clone(),
+                        &self.columns,
+                        filter,
+                        None,
+                        self.view.reads.as_ref(),
+                    )?))
+                };
+                let bytes = if self.segment_parts < FIRST_PARTS { FIRST_PART_BYTES } else { SEGMENT_PART_BYTES };
+                (Arc::new(self.first_events(source, &filter, bytes, &read)?), Some(file))
+            }
+        };
+        self.segment_parts += 1;
+        let hidden = self.view.hidden_in(source, &events.filter)?;
+        self.open(here, events, hidden, file);
+        Ok(())
+    }
+
+    /// Makes those of `events` that are in `here` the next ones. Their sequence numbers then count as read.
+    fn open(
+        &mut self,
+        here: Range<u64>,
+        events: Arc<SortedEvents>,
+        hidden: Option<Arc<Erasures>>,
+        file: Option<Arc<SegmentFile>>,
+    ) {
+        let seqs = here.start.max(*events.filter.seqs.start())..here.end.min(events.filter.seqs.end() + 1);
         match self.direction {
-            Direction::Forward => {
-                page.sort_unstable_by_key(|event| event.seq);
-                self.left.start = part.end;
-            }
-            Direction::Backward => {
-                page.sort_unstable_by_key(|event| Reverse(event.seq));
-                self.left.end = part.start;
-            }
+            Direction::Forward => self.left.start = seqs.end,
+            Direction::Backward => self.left.end = seqs.start,
         }
-        self.page = page.into_iter();
+        self.part = Some(Part { unread: events.indexes_of(&seqs), events, hidden, file });
     }
 
-    /// Returns a source's matching events in source order, or `None` if they are too large and `may_be_fewer` allows a
-    /// retry with a smaller part.
-    fn part(
+    /// Reads as many of the filter's first sequence numbers in the read's direction as have about `bytes` of events.
+    fn first_events(
         &self,
         source: &Source,
-        columns: &Arc<[Column]>,
-        filter: &Arc<EventFilter>,
-        may_be_fewer: bool,
-    ) -> Result<Option<Vec<StoredEvent>>> {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        for batch in self.view.source_batches(source, columns, filter)? {
-            for event in stored_events(self.view.shard(), &batch?) {
-                bytes += event.event.as_ref().map_or(0, galoo_proto::validate::event_bytes) as u64;
-                page.push(event);
+        filter: &EventFilter,
+        bytes: u64,
+        read: &dyn Fn(&Arc<EventFilter>) -> Result<Batches>,
+    ) -> Result<SortedEvents> {
+        let (first, last) = filter.seqs.clone().into_inner();
+        let mut rows = (bytes / source.event_bytes_mean()).clamp(1, last + 1 - first);
+        'attempt: loop {
+            let seqs = match self.direction {
+                Direction::Forward => first..=first + rows - 1,
+                Direction::Backward => last + 1 - rows..=last,
+            };
+            let filter = Arc::new(EventFilter { seqs, ..filter.clone() });
+            let mut batches = Vec::new();
+            let mut found_bytes = 0;
+            for batch in read(&filter)? {
+                self.view.check_cancelled()?;
+                let batch = batch?;
+                found_bytes += EventColumns::of(&batch).bytes() as u64;
+                batches.push(batch);
+                // The events in this part are larger than the source's average, so retry with half as many.
+                if found_bytes > 2 * bytes && rows > 1 {
+                    rows = rows.div_ceil(2);
+                    continue 'attempt;
+                }
             }
-            if bytes > 2 * part_bytes(source) && may_be_fewer {
-                return Ok(None);
+            return Ok(SortedEvents::new(self.columns.clone(), filter, batches));
+        }
+    }
+
+    /// Returns the next visible event of the current part.
+    fn next_of_part(&mut self) -> Option<StoredEvent> {
+        let Part { events, unread, hidden, .. } = self.part.as_mut()?;
+        loop {
+            let event =
+                events.get(if self.direction == Direction::Forward { unread.next() } else { unread.next_back() }?);
+            if !hidden.as_ref().is_some_and(|hidden| hidden.hide(event.player, event.seq, event.time_ms)) {
+                return Some(stored_event(self.view.shard(), &event));
             }
         }
-        Ok(Some(page))
+    }
+}
+
+impl Drop for Events {
+    fn drop(&mut self) {
+        if let Some(Part { events, unread, file: Some(file), .. }) = self.part.take()
+            && !unread.is_empty()
+            && let Some(events) = Arc::into_inner(events)
+        {
+            file.cache_events(events);
+        }
     }
 }
 
@@ -178,7 +249,7 @@ impl Iterator for Events {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(event) = self.page.next() {
+            if let Some(event) = self.next_of_part() {
                 return Some(Ok(event));
             }
             match self.read_on() {
@@ -197,18 +268,8 @@ pub(crate) fn stored_events(shard: ShardId, batch: &RecordBatch) -> Vec<StoredEv
 
 /// Borrows the events of a batch with the columns of [`Column::event`].
 pub(crate) fn event_rows(batch: &RecordBatch) -> impl Iterator<Item = EventRow<'_>> {
-    let [players, types, properties] = [0, 2, 5].map(|column| batch.column(column).as_string_view());
-    let times = batch.column(1).as_primitive::<TimestampMillisecondType>();
-    let seqs = batch.column(3).as_primitive::<Int64Type>();
-    let hlcs = batch.column(4).as_primitive::<UInt64Type>();
-    (0..batch.num_rows()).map(move |row| EventRow {
-        player: players.value(row),
-        time_ms: times.value(row),
-        seq: Seq(seqs.value(row).cast_unsigned()),
-        ingest: Hlc(hlcs.value(row)),
-        event_type: types.value(row),
-        properties: properties.value(row),
-    })
+    let columns = EventColumns::of(batch);
+    (0..batch.num_rows()).map(move |row| columns.get(row))
 }
 
 /// Copies a row into an event of `shard`.

@@ -284,11 +284,14 @@ impl RollupRows {
     /// Opens a read of a slice and of the partial buckets at its edges.
     pub fn with_edges(views: &[View], slice: &Slice, edges: &Edges, cache: &RollupCache) -> Result<Self> {
         cache.last_reads().note(views, slice, Instant::now());
-        let cells = sliced::open(views, slice, edges.cells(views, slice, cache)?, cache)?;
+        Ok(Self::of(sliced::open(views, slice, edges.cells(views, slice, cache)?, cache)?, slice))
+    }
+
+    fn of(cells: CellRows, slice: &Slice) -> Self {
         let made = (Vec::new(), Cell::new(&[]));
         let definition = slice.definition.clone();
         let tier = slice.tier;
-        Ok(Self { definition, cells, bucket: Vec::new().into_iter(), tier, aggregates: None, made, mistyped: 0 })
+        Self { definition, cells, bucket: Vec::new().into_iter(), tier, aggregates: None, made, mistyped: 0 }
     }
 
     /// Declares that only these aggregates are read, so that a failed expression in another one is not an error.

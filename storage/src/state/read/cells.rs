@@ -26,7 +26,7 @@ pub struct RowCells {
 /// The number of rows and cells at which a [`StateScan`] page ends. The last player's row is always completed.
 const PAGE_CELLS_MAX: usize = 8_192;
 /// A [`StateScan`] seeks past the cells that it does not read once it has met this many in a row.
-const SKIPPED_CELLS_MAX: usize = 64;
+pub(super) const SKIPPED_CELLS_MAX: usize = 64;
 
 /// The rows that [`View::try_cells`] may read: up to 256, and fewer large ones.
 const QUICK_BYTES_MAX: usize = 128 << 10;

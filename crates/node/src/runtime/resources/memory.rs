@@ -200,6 +200,11 @@ pub(crate) async fn run(
             MemoryComponent { name: "table_readers", bytes: load.table_reader_bytes, bytes_max: None },
             MemoryComponent { name: "segment_readers", bytes: readers as u64, bytes_max: Some(readers_max) },
             MemoryComponent { name: "segment_pages", bytes: pages as u64, bytes_max: Some(pages_max) },
+            MemoryComponent {
+                name: "state_columns",
+                bytes: load.column_cache_bytes,
+                bytes_max: Some(config.memory.state_columns()),
+            },
             MemoryComponent { name: "chunk_indexes", bytes: indexes as u64, bytes_max: Some(indexes_max) },
             MemoryComponent { name: "remote_rows", bytes: remote as u64, bytes_max: Some(remote_max) },
             MemoryComponent { name: "rollups", bytes: rollups as u64, bytes_max: Some(rollups_max) },

@@ -7,8 +7,8 @@ use std::{
 };
 
 use arrow::{
-    array::{AsArray, BooleanArray, UInt32Array},
-    compute::{concat_batches, filter_record_batch, take_record_batch},
+    array::{AsArray, BooleanArray},
+    compute::{concat_batches, filter_record_batch},
     datatypes::TimestampMillisecondType,
     record_batch::RecordBatch,
 };
@@ -18,8 +18,11 @@ use xxhash_rust::xxh3::Xxh3;
 use super::{BATCH_ROWS, SegmentFile, SegmentScan, StoredScan, Wanted};
 use crate::{
     Result,
-    lru::{Lookup, SecondHitCache},
-    scan::{Column, EventFilter, ReadStats, with_own_texts},
+    lru::{Lookup, Lru, SecondHitCache},
+    scan::{
+        Column, EventFilter, ReadStats,
+        sorted::{SortedEvents, compacted},
+    },
     segment::{column_names::fixed, time_index, time_index::TimeIndex},
 };
 
@@ -28,11 +31,17 @@ use crate::{
 type MinuteId = (Keyspace, SegmentId, i64, u128);
 type CachedBatch<K, V> = Arc<Mutex<SecondHitCache<K, V>>>;
 
-/// The caches of decoded data: events by minute, and time indexes.
+/// The cache key of events in sequence order: their segment, and their address, which makes it unique.
+type PartId = (Keyspace, SegmentId, usize);
+/// Events in sequence order count as at least this many bytes, which limits the entries that a lookup tests.
+const PART_BYTES_MIN: usize = 256 << 10;
+
+/// The caches of decoded data: events by minute, events in sequence order, and time indexes.
 #[derive(Clone)]
 pub(in crate::events::segment) struct Decoded {
     /// Holds `None` for a minute whose events exceed one batch.
     minutes: CachedBatch<MinuteId, Option<RecordBatch>>,
+    parts: Arc<Mutex<Lru<PartId, Arc<SortedEvents>>>>,
     orders: CachedBatch<(Keyspace, SegmentId), Arc<TimeIndex>>,
 }
 
@@ -48,28 +57,24 @@ impl Decoded {
     /// Creates the caches with a combined limit of `bytes_max` bytes.
     pub(in crate::events::segment) fn new(bytes_max: usize) -> Self {
         let minutes = bytes_max / 16;
-        Self { minutes: new_cache(minutes), orders: new_cache(bytes_max - minutes) }
+        let parts = bytes_max / 16 * 7;
+        let orders = new_cache(bytes_max - minutes - parts);
+        Self { minutes: new_cache(minutes), parts: Arc::new(Mutex::new(Lru::new(parts))), orders }
     }
 
     /// Evicts the entries of the segments that `wanted` rejects.
     pub(in crate::events::segment) fn retain(&self, wanted: impl Fn(Keyspace, SegmentId) -> bool) {
         lock(&self.minutes).retain(|(keyspace, segment, ..)| wanted(*keyspace, *segment));
+        lock(&self.parts).retain(|(keyspace, segment, _)| wanted(*keyspace, *segment));
         lock(&self.orders).retain(|(keyspace, segment)| wanted(*keyspace, *segment));
     }
 
     /// Returns the approximate combined memory use and the limit, in bytes.
     pub(in crate::events::segment) fn memory(&self) -> (usize, usize) {
-        let each = [lock(&self.minutes).sizes(), lock(&self.orders).sizes()];
+        let parts = lock(&self.parts);
+        let each = [lock(&self.minutes).sizes(), (parts.size(), parts.size_max()), lock(&self.orders).sizes()];
         each.iter().fold((0, 0), |(all, all_max), (bytes, bytes_max)| (all + bytes, all_max + bytes_max))
     }
-}
-
-/// Concatenates batches into one of minimal size. Decoded columns have capacity for a full batch, and their strings
-/// keep the source pages alive.
-fn compact(columns: &[Column], found: &[RecordBatch]) -> Result<RecordBatch> {
-    let events = concat_batches(&Column::schema(columns), found)?;
-    let all = UInt32Array::from_iter_values((0..).take(events.num_rows()));
-    with_own_texts(&take_record_batch(&events, &all)?)
 }
 
 const MINUTE_MS: i64 = 60_000;
@@ -121,7 +126,8 @@ impl SegmentFile {
                     }
                     found.push(batch);
                 }
-                let events = (rows <= BATCH_ROWS).then(|| compact(columns, &found)).transpose()?;
+                let joined = || compacted(&concat_batches(&Column::schema(columns), &found)?);
+                let events = (rows <= BATCH_ROWS).then(joined).transpose()?;
                 let bytes = events.as_ref().map_or(0, RecordBatch::get_array_memory_size) + size_of::<MinuteId>();
                 lock(&self.cache.minutes).keep(id, events.clone(), bytes);
                 events
@@ -131,6 +137,37 @@ impl SegmentFile {
         let times = events.column(wanted.len()).as_primitive::<TimestampMillisecondType>();
         let events = filter_record_batch(&events, &BooleanArray::from_unary(times, |time| wanted_ms.contains(&time)))?;
         Ok(Some(events.project(&Vec::from_iter(0..wanted.len()))?))
+    }
+}
+
+/// The cache of the events at which reads in sequence order have ended. A client that pages continues there.
+impl SegmentFile {
+    /// Returns cached events that pass `filter`, apart from its sequence numbers. Theirs include `seq`.
+    pub(crate) fn cached_events(
+        &self,
+        columns: &[Column],
+        filter: &EventFilter,
+        seq: u64,
+    ) -> Option<Arc<SortedEvents>> {
+        let matches = |(keyspace, segment, _): &PartId, events: &Arc<SortedEvents>| {
+            (*keyspace, *segment) == self.id
+                && events.filter.seqs.contains(&seq)
+                && *events.columns == *columns
+                && *events.filter == EventFilter { seqs: events.filter.seqs.clone(), ..filter.clone() }
+        };
+        lock(&self.cache.parts).find(matches).cloned()
+    }
+
+    /// Caches events of this segment to which no erasures have been applied, unless they are too large.
+    pub(crate) fn cache_events(&self, events: SortedEvents) {
+        let bytes = events.bytes().max(PART_BYTES_MIN);
+        let bytes_max = lock(&self.cache.parts).size_max();
+        if bytes <= bytes_max
+            && let Ok(events) = events.compacted()
+        {
+            let events = Arc::new(events);
+            lock(&self.cache.parts).put((self.id.0, self.id.1, Arc::as_ptr(&events).addr()), events, bytes);
+        }
     }
 }
 

@@ -13,11 +13,11 @@ use arrow::{
     array::{AsArray, BooleanBufferBuilder},
     buffer::BooleanBuffer,
 };
-use galoo_proto::{Seq, Token, TokenRange};
+use galoo_proto::{Hlc, Seq, Token, TokenRange};
 use parquet::bloom_filter::Sbbf;
 
 use super::{
-    Bounds, SegmentFile, bloom,
+    Bounds, SegmentFile, bloom, statistics,
     stored::{RunPart, RunReader, Stored, Wanted},
 };
 use crate::{
@@ -163,7 +163,11 @@ impl StoredScan {
         let run = &self.file.runs[part.run];
         let overlaps = |page: &RangeInclusive<i64>| self.filter.overlaps(*page.start(), *page.end());
         let (first_seq, last_seq) = self.seqs_of(part).into_inner();
+        // The lower bound of a page without statistics is negative.
+        let hlc = |bound: i64| Hlc(bound.max(0).cast_unsigned());
+        let was_ingested = |[first, last]: [i64; 2]| self.filter.overlaps_ingest(hlc(first), hlc(last));
         if part.types.is_empty()
+            || !self.file.run_bounds(part.run, fixed::INGEST_HLC).is_none_or(was_ingested)
             || last_seq < *seqs.start()
             || first_seq > *seqs.end()
             || !run.times.iter().any(|page| overlaps(&page.values))
@@ -175,6 +179,10 @@ impl StoredScan {
             tokens.meets(page) && self.players.as_ref().is_none_or(|players| players.meets(page))
         };
         let mut rows = &pages_where(&run.times, overlaps) & &pages_where(&run.tokens, has_tokens);
+        if self.filter.ingest_ms != (i64::MIN..i64::MAX) {
+            let pages = statistics::int_pages(self.file.parquet(), part.run, fixed::INGEST_HLC);
+            rows = &rows & &pages_where(&pages, |page| was_ingested([*page.start(), *page.end()]));
+        }
         if let Some(timed) = &self.timed_rows {
             let from_here = timed[timed.partition_point(|row| *row < run.rows.start)..].iter();
             let here = from_here.take_while(|row| **row < run.rows.end).map(|row| row - run.rows.start);

@@ -30,6 +30,9 @@ use crate::{
     view::{Source, View},
 };
 
+/// The memory that one event is assumed to add to a partial at most, besides its values.
+const EVENT_GROWTH_BYTES_MAX: usize = 512;
+
 /// Adds the events of `source` that pass `filter` to the partials of `rollups`, reading the source once. All rollups
 /// must have the same scope ([`super::scope`]).
 ///
@@ -57,6 +60,8 @@ pub(in crate::features::rollup) fn fold(
     let filter = Arc::new(EventFilter { event_types, ..filter });
     // Apply the group limit periodically, so that excess groups do not accumulate.
     let mut bound_at: Vec<_> = rollups.iter().map(|(_, partial)| partial.len()).collect();
+    // Measuring the partials visits every cell, so it waits until they may have reached the limit.
+    let mut bytes_bound = bytes_max;
     for batch in counted.source_batches(source, &columns, &filter)? {
         let batch = match &mut resolver {
             Some(resolver) => resolver.resolve(&batch?)?,
@@ -80,10 +85,13 @@ pub(in crate::features::rollup) fn fold(
                 *bound_at = partial.len();
             }
         }
-        if bytes_max < usize::MAX
-            && rollups.iter().map(|(_, partial)| partial.memory_bytes()).sum::<usize>() > bytes_max
-        {
-            return Ok(false);
+        let growth = batch.get_array_memory_size() + batch.num_rows() * EVENT_GROWTH_BYTES_MAX;
+        bytes_bound = bytes_bound.saturating_add(rollups.len() * growth);
+        if bytes_bound > bytes_max {
+            bytes_bound = rollups.iter().map(|(_, partial)| partial.memory_bytes()).sum();
+            if bytes_bound > bytes_max {
+                return Ok(false);
+            }
         }
     }
     rollups.iter_mut().for_each(|(definition, partial)| partial.bound(definition));
