@@ -508,12 +508,12 @@ fn condition(text: &str) -> Result<PropertyCondition, String> {
 }
 
 fn print_events(events: &[StoredEvent], json: bool) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
+    // Standard output alone would make a system call for each line.
+    let mut out = std::io::BufWriter::with_capacity(64 << 10, std::io::stdout().lock());
     for stored in events {
         if json {
             writeln!(out, "{}", output::event_json(stored))?;
-        } else {
-            let event = stored.event.clone().unwrap_or_default();
+        } else if let Some(event) = &stored.event {
             let time = output::time_text(event.event_time_ms);
             let line = format!("{time}  {}  {}  {}", event.player_id, event.event_type, event.properties);
             writeln!(out, "{}", crate::escape::terminal_line(&line))?;

@@ -7,7 +7,7 @@ use std::{
 
 use comfy_table::{Table, presets::NOTHING};
 pub(crate) use galoo_proto::json::{bucket_json, columns_json, value_json};
-use galoo_proto::value::StoredEvent;
+use galoo_proto::value::{Event, StoredEvent};
 use serde_json::json;
 
 use super::{Failure, escape};
@@ -43,7 +43,8 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Re
 
 /// Formats an event as one JSON object. The text of its properties is copied, with spaces for line breaks.
 pub fn event_json(stored: &StoredEvent) -> String {
-    let event = stored.event.clone().unwrap_or_default();
+    let missing = Event::default();
+    let event = stored.event.as_ref().unwrap_or(&missing);
     let properties = if event.properties.is_empty() { "{}" } else { &event.properties };
     let properties = properties.replace(['\n', '\r'], " ");
     format!(

@@ -9,37 +9,57 @@ use galoo_sql::copy::{Copy, Format};
 /// The header of the binary format: the signature, no flags and no header extension.
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 
+/// The characters that the text format escapes, each with the one that follows the backslash.
+const ESCAPES: [(char, char); 7] =
+    [('\\', '\\'), ('\n', 'n'), ('\r', 'r'), ('\t', 't'), ('\u{8}', 'b'), ('\u{b}', 'v'), ('\u{c}', 'f')];
+
 /// Returns the format codes in which a `COPY` needs its values: 0 is text, 1 is binary.
 pub(super) fn value_formats(copy: &Copy) -> &'static [i16] {
     if copy.format == Format::Binary { &[1] } else { &[0] }
 }
 
 /// Encodes rows with the options of one `COPY` statement.
-pub(super) struct CopyEncoder(pub(super) Copy);
+pub(super) struct CopyEncoder {
+    copy: Copy,
+    /// Whether each byte can start a character that needs quotes or an escape.
+    special: [bool; 256],
+}
 
 impl CopyEncoder {
+    pub(super) fn new(copy: Copy) -> Self {
+        let own = match copy.format {
+            Format::Csv => vec![copy.quote, '\n', '\r'],
+            _ => ESCAPES.iter().map(|(escaped, _)| *escaped).collect(),
+        };
+        let mut special = [false; 256];
+        for char in own.into_iter().chain([copy.delimiter]) {
+            special[usize::from(char.encode_utf8(&mut [0; 4]).as_bytes()[0])] = true;
+        }
+        Self { copy, special }
+    }
+
     /// Whether the format is binary, in which case the header is sent in the same message as the first row.
     pub(super) fn is_binary(&self) -> bool {
-        self.0.format == Format::Binary
+        self.copy.format == Format::Binary
     }
 
     /// Returns the format codes in which the values must be encoded, in the form that `Bind` uses.
     pub(super) fn value_formats(&self) -> &'static [i16] {
-        value_formats(&self.0)
+        value_formats(&self.copy)
     }
 
     /// Writes the binary header, or the line of column names if `HEADER` is set.
     pub(super) fn begin<'a>(&self, names: impl Iterator<Item = &'a str>, out: &mut BytesMut) {
-        match self.0.format {
+        match self.copy.format {
             Format::Binary => out.put_slice(SIGNATURE),
-            _ if self.0.has_header => self.line(names.map(|name| Some(name.as_bytes())), out),
+            _ if self.copy.has_header => self.line(names.map(|name| Some(name.as_bytes())), out),
             _ => {}
         }
     }
 
     /// Writes one row. `values` holds length-prefixed values, as in a `DataRow`.
     pub(super) fn row(&self, columns: usize, mut values: &[u8], out: &mut BytesMut) {
-        if self.0.format == Format::Binary {
+        if self.copy.format == Format::Binary {
             out.put_u16(u16::try_from(columns).unwrap_or(u16::MAX));
             out.put_slice(values);
             return;
@@ -60,59 +80,68 @@ impl CopyEncoder {
 
     /// Writes the trailer, which only the binary format has.
     pub(super) fn end(&self, out: &mut BytesMut) {
-        if self.0.format == Format::Binary {
+        if self.copy.format == Format::Binary {
             out.put_i16(-1);
         }
     }
 
     fn line<'a>(&self, cells: impl Iterator<Item = Option<&'a [u8]>>, out: &mut BytesMut) {
         let mut utf8 = [0; 4];
-        let delimiter = self.0.delimiter.encode_utf8(&mut utf8).as_bytes();
+        let delimiter = self.copy.delimiter.encode_utf8(&mut utf8).as_bytes();
         for (index, cell) in cells.enumerate() {
             if index > 0 {
-                out.put_slice(delimiter);
+                out.extend_from_slice(delimiter);
             }
             match cell {
-                None => out.put_slice(self.0.null.as_bytes()),
-                Some(value) if self.0.format == Format::Csv => self.quoted(value, out),
+                None => out.extend_from_slice(self.copy.null.as_bytes()),
+                Some(value) if self.is_plain(value) => out.extend_from_slice(value),
+                Some(value) if self.copy.format == Format::Csv => self.quoted(value, out),
                 Some(value) => self.escaped(value, out),
             }
         }
-        out.put_u8(b'\n');
+        out.extend_from_slice(b"\n");
+    }
+
+    /// Returns whether a value certainly needs neither quotes nor escapes, as most do.
+    fn is_plain(&self, value: &[u8]) -> bool {
+        let is_reserved = self.copy.format == Format::Csv && (value == self.copy.null.as_bytes() || value == b"\\.");
+        !is_reserved && !value.iter().any(|byte| self.special[usize::from(*byte)])
     }
 
     fn quoted(&self, value: &[u8], out: &mut BytesMut) {
         let text = String::from_utf8_lossy(value);
-        let needs = |char: char| [self.0.delimiter, self.0.quote, '\n', '\r'].contains(&char);
-        if text != self.0.null && text != "\\." && !text.contains(needs) {
-            out.put_slice(value);
+        let needs = |char: char| [self.copy.delimiter, self.copy.quote, '\n', '\r'].contains(&char);
+        if text != self.copy.null && text != "\\." && !text.contains(needs) {
+            out.extend_from_slice(value);
             return;
         }
-        let quote = self.0.quote.to_string();
-        out.put_slice(quote.as_bytes());
-        out.put_slice(text.replace(self.0.quote, &quote.repeat(2)).as_bytes());
-        out.put_slice(quote.as_bytes());
+        let mut utf8 = [0; 4];
+        let quote = self.copy.quote.encode_utf8(&mut utf8).as_bytes();
+        for (index, span) in text.split(self.copy.quote).enumerate() {
+            if index > 0 {
+                out.extend_from_slice(quote);
+            }
+            out.extend_from_slice(quote);
+            out.extend_from_slice(span.as_bytes());
+        }
+        out.extend_from_slice(quote);
     }
 
     fn escaped(&self, value: &[u8], out: &mut BytesMut) {
-        for char in String::from_utf8_lossy(value).chars() {
-            let letter = match char {
-                '\\' => '\\',
-                '\n' => 'n',
-                '\r' => 'r',
-                '\t' => 't',
-                '\u{8}' => 'b',
-                '\u{b}' => 'v',
-                '\u{c}' => 'f',
-                char if char == self.0.delimiter => char,
-                char => {
-                    out.put_slice(char.encode_utf8(&mut [0; 4]).as_bytes());
-                    continue;
-                }
+        let text = String::from_utf8_lossy(value);
+        let mut copied = 0;
+        for (at, char) in text.char_indices() {
+            let letter = match ESCAPES.iter().find(|(escaped, _)| *escaped == char) {
+                Some((_, letter)) => *letter,
+                None if char == self.copy.delimiter => char,
+                None => continue,
             };
-            out.put_u8(b'\\');
-            out.put_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+            out.extend_from_slice(text[copied..at].as_bytes());
+            out.extend_from_slice(b"\\");
+            out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+            copied = at + char.len_utf8();
         }
+        out.extend_from_slice(text[copied..].as_bytes());
     }
 }
 
@@ -137,7 +166,7 @@ mod tests {
     }
 
     fn written(sql: &str, cells: &[Option<&str>]) -> String {
-        let copy = CopyEncoder(options_of(sql));
+        let copy = CopyEncoder::new(options_of(sql));
         let mut out = BytesMut::new();
         copy.begin(["a", "b,c"].into_iter(), &mut out);
         copy.row(cells.len(), &values(cells), &mut out);
@@ -155,7 +184,7 @@ mod tests {
         assert_eq!(written(csv, &[Some("a,b"), None, Some("none"), Some("it's")]), "a,b;none;'none';'it''s'\n");
         // The form that psql generates for \copy.
         assert_eq!(written("COPY  ( SELECT 1 ) TO STDOUT csv header", &[Some("1")]), "a,\"b,c\"\n1\n");
-        let copy = CopyEncoder(options_of("COPY t TO STDOUT (FORMAT binary)"));
+        let copy = CopyEncoder::new(options_of("COPY t TO STDOUT (FORMAT binary)"));
         let mut out = BytesMut::new();
         copy.row(1, &values(&[Some("x")]), &mut out);
         assert_eq!(&out[..], [0, 1, 0, 0, 0, 1, b'x']);

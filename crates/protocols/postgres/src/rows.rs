@@ -15,6 +15,7 @@ use bytes::{BufMut, BytesMut};
 use datafusion::{
     arrow::{
         array::{ArrayRef, RecordBatch},
+        buffer::NullBuffer,
         datatypes::DataType,
     },
     execution::SendableRecordBatchStream,
@@ -31,7 +32,7 @@ use super::{
     copy::{CopyEncoder, value_formats},
     link::{ConnectionReader, ConnectionWriter, Failure},
     text,
-    values::ValueEncoder,
+    values::{NULL, ValueEncoder},
     wire::violation,
 };
 
@@ -81,7 +82,8 @@ pub(super) struct Cursor {
     encoders: Vec<ValueEncoder>,
     /// The time zone in which a `timestamptz` is shown.
     zone: Zone,
-    batch: Vec<(ArrayRef, Option<text::TextEncoder>)>,
+    /// Each column of the current batch, with its nulls.
+    batch: Vec<(ArrayRef, Option<NullBuffer>, Option<text::TextEncoder>)>,
     next_row: usize,
     copy: Option<CopyEncoder>,
     /// Rows sent so far, which must not exceed `rows_max`.
@@ -128,7 +130,7 @@ impl Cursor {
 
     /// Sends the rows as `COPY` data if `copy` is set.
     pub(super) fn copying(self, copy: Option<Copy>) -> Self {
-        Self { copy: copy.map(CopyEncoder), ..self }
+        Self { copy: copy.map(CopyEncoder::new), ..self }
     }
 
     /// Returns the columns as described to the client.
@@ -204,7 +206,7 @@ impl Cursor {
 
     fn rows_here(&self) -> usize {
         // A result without columns is sent with no rows.
-        self.batch.first().map_or(0, |(array, _)| array.len())
+        self.batch.first().map_or(0, |(array, ..)| array.len())
     }
 
     fn take(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
@@ -217,7 +219,7 @@ impl Cursor {
         let columns = batch.columns().iter().zip(&self.columns.fields).zip(self.fields.iter());
         let columns = columns.map(|((array, field), info)| {
             Columns::to_wire(array, field.data_type(), &self.zone)
-                .map(|array| (array.clone(), text::writer(&array, info, &self.zone)))
+                .map(|array| (array.clone(), array.nulls().cloned(), text::writer(&array, info, &self.zone)))
         });
         self.batch = columns.collect::<Result<_, _>>()?;
         self.next_row = 0;
@@ -227,8 +229,11 @@ impl Cursor {
     /// Appends the length-prefixed values of the next row.
     fn encode_row(&mut self, values: &mut BytesMut) -> Result<(), SqlError> {
         let row = self.next_row;
-        for ((array, writer), encoder) in self.batch.iter_mut().zip(&self.encoders) {
-            if !writer.as_mut().is_some_and(|put| put(values, row)) {
+        for ((array, nulls, writer), encoder) in self.batch.iter_mut().zip(&self.encoders) {
+            // Most values of a wide table are null.
+            if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+                values.extend_from_slice(&NULL.to_be_bytes());
+            } else if !writer.as_mut().is_some_and(|put| put(values, row)) {
                 encoder.put(values, &**array, row, &self.zone)?;
             }
         }

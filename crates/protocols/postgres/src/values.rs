@@ -19,7 +19,7 @@ use tokio_postgres::types::Kind;
 use super::numeric;
 
 /// The value length that denotes null.
-const NULL: i32 = -1;
+pub(super) const NULL: i32 = -1;
 /// The days from 1970-01-01 to 2000-01-01, from which the binary format counts.
 const EPOCH_DAYS: i32 = 10_957;
 const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * 86_400_000_000;

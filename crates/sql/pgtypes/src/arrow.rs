@@ -14,6 +14,7 @@
 mod arithmetic;
 mod builder;
 mod routine;
+mod times;
 
 use std::{borrow::Cow, sync::Arc};
 

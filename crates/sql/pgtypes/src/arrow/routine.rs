@@ -16,7 +16,7 @@ use arrow::{
     datatypes::{DataType, Float64Type, TimestampMillisecondType},
 };
 
-use super::{Builder, arithmetic, builder::represent, read};
+use super::{Builder, arithmetic, builder::represent, read, times};
 use crate::{Call, Error, Function, Result, Type, Value, Zone, cast, overloads, sqlstate};
 
 /// The rounding errors that a sum or an average of floats is assumed to have accumulated.
@@ -93,7 +93,8 @@ impl Routine {
             }
             _ => {}
         }
-        self.evaluate_by_quarter_hour(args, rows, to).map_or_else(|| self.evaluate_rows(args, rows, to), Ok)
+        let by_column = times::evaluate(self, args, to).or_else(|| self.evaluate_by_quarter_hour(args, rows, to));
+        by_column.map_or_else(|| self.evaluate_rows(args, rows, to), Ok)
     }
 
     /// Computes the local hour, day or month of event times once for each quarter of an hour, instead of converting
@@ -126,7 +127,7 @@ impl Routine {
         take(&results, &indices, None).ok()
     }
 
-    fn evaluate_rows(&self, args: &[Argument], rows: usize, to: &DataType) -> Result<ArrayRef> {
+    pub(super) fn evaluate_rows(&self, args: &[Argument], rows: usize, to: &DataType) -> Result<ArrayRef> {
         let mut out = Builder::new(to, rows);
         let mut values = vec![Value::Null; args.len()];
         for row in 0..rows {
