@@ -238,6 +238,7 @@ impl Server {
             memory_bytes_max: config.node.memory.queries,
             memory_bytes_each: config.queries.memory_bytes_each,
             partitions: galoo_query::partitions_for(config.node.cores, config.queries.memory_bytes_each),
+            cores: config.node.cores,
             spill: Some(Spill::new(&config.node.data_dir.join("spill"), config.queries.spill_bytes_max)?),
             ..Default::default()
         };

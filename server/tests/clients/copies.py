@@ -57,3 +57,20 @@ with psycopg.connect(host="127.0.0.1", port=port, dbname="g", user="galoo", auto
         compare(resumed, form, expected)
         assert first.stat().st_mtime_ns == written, "a whole file was written again"
         print(f"{form}: {len(expected)} rows")
+
+    # Days that are far apart, rows without a time, and queries whose scans a filter on the day does not reach.
+    numbered = "SELECT player_id, event_time, row_number() OVER (ORDER BY event_time) AS n FROM events"
+    shifted = "CASE WHEN seq % 3 > 0 THEN event_time - seq % 3 * interval '300 years' END"
+    for number, (query, column) in enumerate([
+        (numbered, "event_time"),
+        (f"{numbered} ORDER BY n DESC LIMIT 7", "event_time"),
+        (f"SELECT player_id, {shifted} AS at, seq AS n FROM events", "at"),
+        ("SELECT event_time::date AS day, count(*) AS n FROM events GROUP BY 1", "day"),
+        ("SELECT event_time, seq AS n FROM events WHERE event_time::date <> '2026-05-02'", "event_time"),
+    ]):
+        days = f"SELECT coalesce({column}::date::text, '__HIVE_DEFAULT_PARTITION__'), n FROM ({query}) AS q"
+        expected = sorted(galoo.execute(days).fetchall())
+        galoo.execute(f"COPY ({query}) TO 'query_{number}' (FORMAT ndjson, PARTITION_BY {column})")
+        files = Path(copies, f"query_{number}").glob("date=*/*")
+        found = [(file.parent.name[5:], json.loads(line)["n"]) for file in files for line in file.read_text().splitlines()]
+        assert expected and sorted(found) == expected, query

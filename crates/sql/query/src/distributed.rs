@@ -10,7 +10,6 @@
 
 mod codec;
 mod fragments;
-mod players;
 mod portable;
 #[cfg(test)]
 mod tests;
@@ -44,9 +43,8 @@ use url::Url;
 use self::{codec::ScanCodec, fragments::SendFragments};
 use crate::{
     Options,
-    analytics::analysis,
     limits::{self, memory},
-    optimizer::player_slices::PlayerSlicesRule,
+    optimizer::{player_slices::PlayerSlicesRule, substitutes::Substitutes},
     pass_through::HiddenExec,
     tables::scan::{self, Shards, TableExec},
 };
@@ -178,20 +176,19 @@ impl Tasks {
     }
 }
 
-/// Guards a fragment before this node runs it, and slices it if it collects the timelines of many players.
+/// Guards a fragment before this node runs it, and slices it if it combines the events of many players by player.
 fn prepare(
     plan: Arc<dyn ExecutionPlan>,
     options: &ConfigOptions,
     budget: &limits::Budget,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    if plan.exists(|operator| Ok(analysis::aggregates_timelines(operator)))? {
-        let sliced = PlayerSlicesRule::default().optimize(plan.clone(), options)?;
-        if !Arc::ptr_eq(&sliced, &plan) {
-            // The coordinator assigns metrics to its own copy of the fragment by position, so the shape must stay.
-            return Ok(HiddenExec::wrap(limits::guard_fragment(sliced, budget)?, plan));
-        }
+    let sliced = PlayerSlicesRule { is_for_fragments: true }.optimize(plan.clone(), options)?;
+    if Arc::ptr_eq(&sliced, &plan) {
+        return limits::guard_fragment(limits::guard_windows(plan, budget)?, budget);
     }
-    limits::guard_fragment(plan, budget)
+    let guarded = limits::guard_operators(limits::guard_windows(sliced, budget)?, budget)?;
+    // The coordinator assigns metrics to its own copy of the fragment by position, so the shape must stay.
+    Ok(HiddenExec::wrap(Substitutes { budget, has_spare_cores: false }.apply(guarded)?, plan))
 }
 
 /// Returns the URL that identifies a node in task routing.

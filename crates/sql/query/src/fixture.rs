@@ -66,10 +66,14 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn empty() -> Self {
+        Self::empty_shard(ShardId(2))
+    }
+
+    pub(crate) fn empty_shard(id: ShardId) -> Self {
         let engine: Arc<dyn galoo_storage::engine::Engine> = Arc::new(MemoryEngine::default());
         let dir = tempfile::tempdir().expect("a directory");
         let files = Arc::new(SegmentFiles::new(dir.path()).expect("files"));
-        let shard = Shard::open(engine.clone(), files.clone(), KEYSPACE, ShardId(2), GameId(1), TokenRange::FULL);
+        let shard = Shard::open(engine.clone(), files.clone(), KEYSPACE, id, GameId(1), TokenRange::FULL);
         let shard = shard.expect("opens");
         let queries = Engine::new(Options::default(), Arc::default(), Vec::new()).expect("engine");
         Self { engine, shard, files, queries, views: Vec::new(), entity_kinds: Vec::new(), format: 1, _dir: dir }

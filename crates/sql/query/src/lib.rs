@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `dialect` | PostgreSQL's [`semantics`], and Galoo's own functions and syntax |
 //! | `tables` | `events`, the tables of player state, each [`rollup`], [`views`], and the scans that read them |
-//! | `optimizer` | filter and limit pushdown, fast paths that bypass the optimizer, and slices of aggregates by player |
+//! | `optimizer` | filter and limit pushdown, fast paths that bypass the optimizer, and operators by player |
 //! | [`distributed`] | running parts of a plan on other nodes |
 //! | [`limits`] | bounds on a statement's complexity, memory and CPU time |
 //! | `analytics` | the game [`metrics`], funnels and other analyses, and warnings about the types of properties |
@@ -51,7 +51,7 @@ use self::{
     analytics::analysis,
     dialect::{approx_quantile, number_bucket, time_bucket},
     limits::memory,
-    optimizer::{latest_events, player_slices},
+    optimizer::{latest_events, player_slices, substitutes::SpareCores},
 };
 pub use self::{
     analytics::{assumed_types, metrics, omissions, type_warnings},
@@ -61,7 +61,7 @@ pub use self::{
         visit,
     },
     limits::{interrupt, read_ahead},
-    optimizer::{direct, pass_through},
+    optimizer::{by_day, direct, pass_through},
     tables::{ddl::Ddl, entity_kinds, large_table, rollup, schemas, views},
 };
 use crate::{
@@ -120,6 +120,8 @@ pub struct Options {
     pub memory_bytes_each: usize,
     /// The maximum number of partitions that one query processes in parallel.
     pub partitions: usize,
+    /// The number of the node's cores.
+    pub cores: usize,
     /// Where queries spill to disk. `None` uses the system's temporary directory.
     pub spill: Option<Spill>,
 }
@@ -155,6 +157,7 @@ impl Default for Options {
             memory_bytes_max: 384 << 20,
             memory_bytes_each: 288 << 20,
             partitions: 2,
+            cores: 2,
             spill: None,
         }
     }
@@ -218,7 +221,7 @@ impl Engine {
         // No plan may access local files, including plans received from other nodes.
         let files = Url::parse("file://").map_err(|error| DataFusionError::External(Box::new(error)))?;
         runtime.object_store_registry.deregister_store(&files)?;
-        let config = SessionConfig::new()
+        let mut config = SessionConfig::new()
             // Views are parsed by this session and must mean the same as their original query. Dialects differ in
             // operator precedence.
             .set_str("datafusion.sql_parser.dialect", "postgresql")
@@ -236,6 +239,9 @@ impl Engine {
             .with_extension(cache.clone())
             .with_extension(Arc::new(MisfitCounts::default()))
             .with_option_extension(QuerySettings::default());
+        if options.cores >= 2 * options.partitions {
+            config.set_extension(Arc::new(SpareCores));
+        }
         let mut rules = semantics::optimizer::logical_rules();
         let constants = rules.iter().position(|rule| rule.name() == "simplify_expressions").unwrap_or_default();
         rules.insert(constants + 1, Arc::new(RollupRewriteRule));

@@ -53,10 +53,11 @@ pub(crate) use self::{
     dialect::GROUP_BY_DISTINCT,
     function::guarded,
     growth::can_grow,
-    operator::{guard_fragment, guard_operators},
+    operator::{guard_fragment, guard_operators, guard_windows, is_guard},
     plan::{check_operators, check_type},
     rewrite::{guard_calls, guard_copies},
-    window::{window_calls, window_function},
+    size::of_columns as logical_bytes,
+    window::{has_no_options, hold_window_results, window_aggregate, window_calls, window_function},
 };
 pub use self::{
     dialect::{Grammar, check_parse_time, parser, parser_of},

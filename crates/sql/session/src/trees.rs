@@ -1,4 +1,4 @@
-//! Builds the queries that writes and exports stand for, around the syntax trees of their clauses.
+//! Builds the queries that writes stand for, around the syntax trees of their clauses.
 
 use std::ops::ControlFlow;
 
@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use galoo_pgtypes::Type;
 pub(crate) use galoo_query::semantics::build::{
-    aliased, binary, call, column, combine, derived, null, number, qualified, text, wildcard,
+    aliased, binary, column, combine, derived, null, number, qualified, text, wildcard,
 };
 use galoo_query::{
     semantics::{

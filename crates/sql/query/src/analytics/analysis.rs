@@ -12,8 +12,8 @@
 //! mark is the result of a condition, or the value of a metric. The aggregate collects each player's [`timelines`] and
 //! passes them in time order to an [`Analysis`]. SQL then counts the returned [`rows`].
 //!
-//! An aggregate by player runs on the node that holds the shard ([`crate::distributed`]) and on a few players at a time
-//! ([`crate::optimizer::player_slices`]). It spills like any other.
+//! An aggregate by player runs on the node that holds the shard ([`crate::distributed`]) and on one slice of its players
+//! at a time ([`crate::optimizer::player_slices`]). It spills like any other.
 
 mod event_store;
 mod experiment;
@@ -41,7 +41,7 @@ use datafusion::{
         registry::FunctionRegistry,
         utils::format_state_name,
     },
-    physical_plan::{ExecutionPlan, aggregates::AggregateExec, unnest::UnnestExec},
+    physical_plan::{ExecutionPlan, unnest::UnnestExec},
     sql::sqlparser::ast::ObjectName,
 };
 
@@ -160,13 +160,7 @@ pub(crate) fn register(session: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether an operator calls one of this module's aggregates.
-pub(crate) fn aggregates_timelines(plan: &Arc<dyn ExecutionPlan>) -> bool {
-    let calls = plan.downcast_ref::<AggregateExec>().map_or(&[][..], AggregateExec::aggr_expr);
-    calls.iter().any(|call| Kind::ALL.iter().any(|kind| kind.aggregate() == call.fun().name()))
-}
-
-/// Returns whether an operator expands the lists that such an aggregate returns.
+/// Returns whether an operator expands the lists that one of this module's aggregates returns.
 pub(crate) fn unnests_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let is_row = |field: &FieldRef| match field.data_type() {
         DataType::Struct(parts) => parts.find(LABEL).is_some(),

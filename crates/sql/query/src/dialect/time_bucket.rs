@@ -100,15 +100,6 @@ pub(crate) fn unit_width_ms(unit: &str) -> Option<i64> {
     })
 }
 
-/// Returns the time argument if `expr` is a `date_trunc` to a month, quarter or year, all of which consist of whole
-/// days.
-pub(crate) fn of_days(expr: &Expr) -> Option<&Expr> {
-    let Expr::ScalarFunction(call) = expr else { return None };
-    let [Expr::Literal(unit, _), time] = call.args.as_slice() else { return None };
-    let unit = unit.try_as_str().flatten()?.to_lowercase();
-    (call.func.name() == "date_trunc" && ["month", "quarter", "year"].contains(&unit.as_str())).then_some(time)
-}
-
 /// Returns the width and the time argument if `expr` is a call to `time_bucket` or `date_trunc`. Fails if the width is
 /// invalid or not fixed.
 pub(crate) fn of(expr: &Expr) -> Result<Option<(i64, &Expr)>> {

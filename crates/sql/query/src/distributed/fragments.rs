@@ -1,17 +1,16 @@
 //! Decides which fragments of a plan run on the nodes that hold the shards.
 //!
 //! A fragment is a scan of remote shards with as many operators above it as give the same result on each node alone:
-//! row-wise operators, partial aggregates, and the aggregates, windows and joins that are keyed by [player](super::players).
-//! A large aggregate with other keys is shuffled, so that each node finishes a share of its groups.
+//! row-wise operators, partial aggregates, and the aggregates, windows and joins that are keyed by
+//! [player](crate::optimizer::players). A large aggregate with other keys is shuffled, so that each node finishes a
+//! share of its groups.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
 use datafusion::{
-    common::tree_node::TreeNode,
     config::ConfigOptions,
     error::Result,
     execution::SessionState,
-    physical_expr::{PhysicalExpr, expressions::UnKnownColumn},
     physical_optimizer::PhysicalOptimizerRule,
     physical_plan::{
         ExecutionPlan, ExecutionPlanProperties, Partitioning,
@@ -30,8 +29,13 @@ use datafusion::{
 };
 use datafusion_distributed::{NetworkCoalesceExec, NetworkShuffleExec};
 
-use super::{SharedSession, parts, players::PlayerColumns, portable};
-use crate::{analytics::analysis, limits, tables::scan::TableExec};
+use super::{SharedSession, parts, portable};
+use crate::{
+    analytics::analysis,
+    limits,
+    optimizer::players::{PlayerColumns, has_hash_keys},
+    tables::scan::TableExec,
+};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -116,11 +120,7 @@ impl Planner<'_> {
         if let Some(fragment) = self.fragment(plan)?.filter(|fragment| fragment.exchange.is_none()) {
             let collected = Arc::new(NetworkCoalesceExec::try_new(fragment.plan, fragment.snapshots.len(), 1)?);
             let partitioning = plan.output_partitioning();
-            // No operator can rely on a key that a projection has dropped.
-            let is_dropped = |key: &Arc<dyn PhysicalExpr>| key.exists(|part| Ok(part.is::<UnKnownColumn>()));
-            let has_keys = matches!(partitioning, Partitioning::Hash(keys, _)
-                if keys.iter().all(|key| matches!(is_dropped(key), Ok(false))));
-            if !keeps_partitioning || !has_keys {
+            if !keeps_partitioning || !has_hash_keys(partitioning) {
                 return Ok(collected);
             }
             return Ok(Arc::new(RepartitionExec::try_new(collected, partitioning.clone())?.with_preserve_order()));

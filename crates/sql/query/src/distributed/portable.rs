@@ -7,12 +7,7 @@ use datafusion::{
     common::tree_node::{TreeNode, TreeNodeRecursion},
     error::Result,
     execution::SessionState,
-    physical_expr::{
-        PhysicalExpr, ScalarFunctionExpr,
-        aggregate::AggregateFunctionExpr,
-        expressions::BinaryExpr,
-        window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr},
-    },
+    physical_expr::{PhysicalExpr, ScalarFunctionExpr, expressions::BinaryExpr, window::WindowExpr},
     physical_plan::{ExecutionPlan, aggregates::AggregateExec},
 };
 
@@ -44,25 +39,14 @@ pub(super) fn calls_known_functions(plan: &Arc<dyn ExecutionPlan>, shared: &Sess
 }
 
 /// DataFusion's encoding of a window call silently drops `FILTER`, `IGNORE NULLS` and a reversal, and names only the
-/// function, not a wrapper around it. It has no accessors for those options, so their `Debug` form decides. If that
-/// changes, windows stay on the coordinator.
+/// function, not a wrapper around it.
 fn is_portable_window(call: &dyn WindowExpr, shared: &SessionState) -> bool {
-    let is_plain = |aggregate: &AggregateFunctionExpr| {
-        let registered = shared.aggregate_functions().get(aggregate.fun().name());
-        registered.is_some_and(|registered| **registered == *aggregate.fun())
-            && aggregate.order_bys().is_empty()
-            && format!("{call:?}").ends_with("filter: None }")
+    let is_registered = match limits::window_aggregate(call) {
+        Some(call) => shared.aggregate_functions().get(call.fun().name()).is_some_and(|own| **own == *call.fun()),
+        None => limits::window_function(call)
+            .is_some_and(|(function, _)| shared.window_functions().get(function.name()) == Some(function)),
     };
-    if let Some(plain) = call.as_any().downcast_ref::<PlainAggregateWindowExpr>() {
-        return is_plain(plain.get_aggregate_expr());
-    }
-    if let Some(sliding) = call.as_any().downcast_ref::<SlidingAggregateWindowExpr>() {
-        return is_plain(sliding.get_aggregate_expr());
-    }
-    limits::window_function(call).is_some_and(|(function, call)| {
-        shared.window_functions().get(function.name()) == Some(function)
-            && format!("{call:?}").ends_with("is_reversed: false, ignore_nulls: false }")
-    })
+    is_registered && limits::has_no_options(call)
 }
 
 /// Returns the levels of protobuf messages in an operator's expressions and types, or `None` if another node cannot

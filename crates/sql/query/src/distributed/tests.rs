@@ -91,7 +91,7 @@ impl TwoNodeFixture {
     }
 
     async fn with_build(partitions: usize, is_same_build: bool) -> Self {
-        let (here, mut there) = (Fixture::new(), Fixture::empty());
+        let (here, mut there) = (Fixture::new(), Fixture::empty_shard(ShardId(3)));
         let events = (0..500i64).map(|i| {
             let properties = format!(r#"{{"item":"{}","price":{}.5}}"#, ["axe", "bow"][i as usize % 2], i % 9);
             event(&format!("q{}", i % 11), i * 73_000, ["login", "buy"][i as usize % 2], &properties)

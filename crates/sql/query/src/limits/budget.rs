@@ -56,7 +56,7 @@ impl Budget {
 
     /// Lets window operators hold as much as the query's memory limit, if that is above their own.
     pub(super) fn set_query_limit(&self, bytes_max: usize) {
-        self.0.query_bytes_max.store(bytes_max, Ordering::Relaxed);
+        self.0.query_bytes_max.fetch_max(bytes_max, Ordering::Relaxed);
     }
 }
 

@@ -67,8 +67,17 @@ pub(crate) fn guard_operators(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> 
 /// Guards a fragment that this node runs for a coordinator. The guards are hidden, because the coordinator assigns the
 /// metrics of `EXPLAIN ANALYZE` to its own copy of the fragment by position.
 pub(crate) fn guard_fragment(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<Arc<dyn ExecutionPlan>> {
-    let plan = plan.transform_up(|operator| window::guard_again(operator, budget).map(Transformed::yes))?.data;
     Ok(guard(plan, budget, |input, guard| HiddenExec::wrap(with_guard(Arc::clone(&input), guard), input))?.0)
+}
+
+/// Guards the window functions of a fragment with the `budget` of its task. It must precede the operators' guards.
+pub(crate) fn guard_windows(plan: Arc<dyn ExecutionPlan>, budget: &Budget) -> Result<Arc<dyn ExecutionPlan>> {
+    Ok(plan.transform_up(|operator| window::guard_again(operator, budget).map(Transformed::yes))?.data)
+}
+
+/// Returns whether an operator is a guard that is not hidden.
+pub(crate) fn is_guard(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.is::<PassThroughExec<SizeGuard>>()
 }
 
 /// Adds a guard to an operator's output.

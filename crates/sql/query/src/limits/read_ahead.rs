@@ -28,7 +28,7 @@ use tokio::sync::Semaphore;
 use self::narrow::NarrowExec;
 use crate::{
     pass_through::{PassThrough, PassThroughExec},
-    tables::scan::TableExec,
+    tables::{scan::TableExec, stream::ScanThread},
 };
 
 /// The estimate for a partition that has not returned a batch yet.
@@ -67,6 +67,10 @@ pub fn limit_width(plan: Arc<dyn ExecutionPlan>, cores: usize) -> Result<(Arc<dy
 fn gate_scans(plan: Arc<dyn ExecutionPlan>, is_drained: bool, gate: &Gate) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.downcast_ref::<TableExec>().is_some_and(TableExec::reads_many_players) {
         return Ok(if is_drained { PassThroughExec::wrap(plan, gate.clone()) } else { plan });
+    }
+    // Otherwise each partition would occupy a thread while it waits for its permit.
+    if plan.name() == ScanThread::NAME {
+        return gate_scans(plan.children()[0].clone(), is_drained, gate);
     }
     // The inputs of a network operator are sent to other nodes, which know no gate.
     if plan.children().is_empty() || plan.name().starts_with("Network") {

@@ -115,7 +115,7 @@ pub(super) fn select(batch: &RecordBatch, indices: &[usize]) -> Vec<ArrayRef> {
 }
 
 /// Returns the size of a range of rows in several columns.
-pub(super) fn of_columns(columns: &[ArrayRef], rows: Range<usize>) -> usize {
+pub(crate) fn of_columns(columns: &[ArrayRef], rows: Range<usize>) -> usize {
     columns.iter().map(|column| of_rows(column.as_ref(), rows.clone())).fold(0, usize::saturating_add)
 }
 

@@ -24,8 +24,9 @@ use datafusion::{
         window_state::WindowAggState,
     },
     physical_expr::{
+        aggregate::AggregateFunctionExpr,
         expressions::Literal,
-        window::{StandardWindowExpr, WindowExpr},
+        window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, StandardWindowExpr, WindowExpr},
     },
     physical_plan::{
         ExecutionPlan, PhysicalExpr,
@@ -58,6 +59,31 @@ pub(crate) fn window_function(call: &dyn WindowExpr) -> Option<(&Arc<WindowUDF>,
     let call = call.as_any().downcast_ref::<WindowUDFExpr>()?;
     let guarded = call.fun().inner().downcast_ref::<GuardedFunction>();
     Some((guarded.map_or(call.fun(), |guarded| &guarded.inner), call))
+}
+
+/// Returns whether a call has no `FILTER`, order of arguments or `IGNORE NULLS`, and is not a reversed function.
+///
+/// DataFusion has no accessors for most of those, so their `Debug` form decides. If that changes, the result is false.
+pub(crate) fn has_no_options(call: &dyn WindowExpr) -> bool {
+    match window_aggregate(call) {
+        Some(aggregate) => aggregate.order_bys().is_empty() && format!("{call:?}").ends_with("filter: None }"),
+        None => window_function(call)
+            .is_some_and(|(_, call)| format!("{call:?}").ends_with("is_reversed: false, ignore_nulls: false }")),
+    }
+}
+
+/// Returns the aggregate of a call, if it has one.
+pub(crate) fn window_aggregate(call: &dyn WindowExpr) -> Option<&AggregateFunctionExpr> {
+    let plain = call.as_any().downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr);
+    plain.or_else(|| call.as_any().downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr))
+}
+
+/// Counts the results of a call that was evaluated without the guard around its function.
+pub(crate) fn hold_window_results(budget: &Budget, results: &ArrayRef) -> Result<()> {
+    match size::is_variable(results.data_type()) {
+        true => budget.hold_window(size::of_rows(results.as_ref(), 0..results.len())),
+        false => Ok(()),
+    }
 }
 
 /// Guards the functions of a fragment's window operator with the `budget` of its task. They have lost their guards in

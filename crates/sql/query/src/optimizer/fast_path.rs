@@ -20,7 +20,7 @@ use datafusion::{
 };
 
 use self::player::PlayerEvents;
-use super::grouping;
+use super::substitutes::{SpareCores, Substitutes};
 use crate::{RollupTable, limits, semantics, semantics::optimizer::in_lists};
 
 /// Creates the physical plan for a logical plan from [`semantics::plan`], using a fast path if
@@ -58,7 +58,8 @@ pub async fn physical_plan(session: &SessionState, plan: &LogicalPlan) -> Result
         session.to_mut().config_mut().options_mut().optimizer.repartition_aggregations = false;
     }
     let plan = session.query_planner().create_physical_plan(&plan, session.as_ref()).await?;
-    limits::guard_operators(grouping::in_first_stages(plan)?, &budget)
+    let has_spare_cores = session.config().get_extension::<SpareCores>().is_some();
+    Substitutes { budget: &budget, has_spare_cores }.apply(limits::guard_operators(plan, &budget)?)
 }
 
 /// Returns whether a plan is a linear chain of operators over one rollup.

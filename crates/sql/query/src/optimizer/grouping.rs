@@ -7,7 +7,7 @@
 //! | Aggregate | When the query's memory is exhausted |
 //! |---|---|
 //! | the first of two stages | passes its groups on, and starts with none |
-//! | a [slice](super::player_slices) | has returned nothing yet, so DataFusion's aggregate runs from the start |
+//! | a [slice](super::player_slices) | fails, and runs again on smaller slices |
 
 mod expressions;
 mod repeats;
@@ -22,6 +22,7 @@ use arrow::{
     datatypes::SchemaRef,
 };
 use datafusion::{
+    common::resources_err,
     error::Result,
     execution::{
         SendableRecordBatchStream, TaskContext,
@@ -36,53 +37,19 @@ use datafusion::{
             group_values::{GroupValues, new_group_values},
             order::GroupOrdering,
         },
-        execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions},
         stream::RecordBatchStreamAdapter,
     },
 };
-use datafusion_distributed::NetworkBoundaryExt;
 use futures::{Stream, TryStreamExt, stream};
 
 use self::{expressions::with_fast_forms, repeats::Repeats};
-use super::{
-    pass_through::{PassThrough, PassThroughExec},
-    player_slices::is_row_wise,
-};
-use crate::tables::scan::TableExec;
+use super::{pass_through::PassThrough, player_slices::Slice};
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expressions = Vec<Arc<dyn PhysicalExpr>>;
 
-/// Makes this module run the first stage of each aggregate that reads events on this node.
-pub(crate) fn in_first_stages(plan: Plan) -> Result<Plan> {
-    if let Some(aggregate) = plan.downcast_ref::<AggregateExec>()
-        && *aggregate.mode() == AggregateMode::Partial
-        && is_supported(aggregate)
-        && scans_events(aggregate.input())
-    {
-        return Ok(PassThroughExec::wrap(plan, FirstStage));
-    }
-    // The inputs of a network operator are sent to other nodes, and the wrapper cannot be encoded.
-    if plan.is_network_boundary() {
-        return Ok(plan);
-    }
-    let inputs = plan.children().into_iter().map(|input| in_first_stages(Arc::clone(input)));
-    let inputs = inputs.collect::<Result<Vec<_>>>()?;
-    if plan.children().into_iter().zip(&inputs).all(|(before, after)| Arc::ptr_eq(before, after)) {
-        return Ok(plan);
-    }
-    plan.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
-}
-
-fn scans_events(plan: &Plan) -> bool {
-    match plan.downcast_ref::<TableExec>() {
-        Some(scan) => scan.reads_events(),
-        None => is_row_wise(plan) && scans_events(plan.children()[0]),
-    }
-}
-
 /// Returns whether an aggregate has one set of keys of simple types, and no call with a filter or an order.
-fn is_supported(aggregate: &AggregateExec) -> bool {
+pub(super) fn is_supported(aggregate: &AggregateExec) -> bool {
     let keys = aggregate.group_expr();
     let schema = aggregate.schema();
     keys.is_single()
@@ -155,24 +122,40 @@ impl Stage {
     }
 }
 
-/// Starts one partition of a sliced aggregate.
-pub(super) fn execute_slice(plan: &Plan, slice: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-    let Some(aggregate) = plan.downcast_ref::<AggregateExec>().filter(|aggregate| is_supported(aggregate)) else {
-        return plan.execute(slice, context);
-    };
-    let mut groups = Groups::new(aggregate, &context)?;
-    let mut input = aggregate.input().execute(slice, Arc::clone(&context))?;
-    let spilling = Arc::clone(plan);
-    let output = async move {
-        while let Some(batch) = input.try_next().await? {
-            if !groups.add(&batch)? {
-                drop((groups, input));
-                return spilling.execute(slice, context);
+/// Runs an aggregate of a chain by player, which is its input in the plan.
+#[derive(Debug)]
+pub(crate) struct OnlyStage;
+
+impl OnlyStage {
+    /// Returns whether `plan` is an aggregate that both reads rows and returns results.
+    pub(super) fn can_run(plan: &Plan) -> bool {
+        plan.downcast_ref::<AggregateExec>().is_some_and(|stage| *stage.mode() == AggregateMode::SinglePartitioned)
+    }
+}
+
+impl PassThrough for OnlyStage {
+    const NAME: &'static str = FirstStage::NAME;
+
+    fn for_new_input(&self) -> Self {
+        Self
+    }
+
+    fn execute(&self, plan: &Plan, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let Some((aggregate, _)) = plan.downcast_ref::<AggregateExec>().zip(Slice::in_memory(&context)) else {
+            return plan.execute(partition, context);
+        };
+        let mut groups = Groups::new(aggregate, &context)?;
+        let mut input = aggregate.input().execute(partition, Arc::clone(&context))?;
+        let output = async move {
+            while let Some(batch) = input.try_next().await? {
+                if !groups.add(&batch)? {
+                    return resources_err!("the groups of a slice do not fit into memory");
+                }
             }
-        }
-        groups.finish(&context)
-    };
-    Ok(Box::pin(RecordBatchStreamAdapter::new(plan.schema(), stream::once(output).try_flatten())))
+            groups.finish(&context)
+        };
+        Ok(Box::pin(RecordBatchStreamAdapter::new(plan.schema(), stream::once(output).try_flatten())))
+    }
 }
 
 /// A call of an aggregate function.

@@ -4,11 +4,14 @@
 //! chunk or segment first, until it knows the time of its `n`th newest event. It then reads all columns from that time
 //! onwards, and DataFusion sorts the result. This is correct only if no later filter drops an event that the scan
 //! returns, so the rule applies only with exact filters on player, type and time.
+//!
+//! The rule also makes `ORDER BY rank LIMIT n` read only the first ranks of `leaderboards`.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
 use arrow::{array::AsArray, datatypes::TimestampMillisecondType};
 use datafusion::{
+    catalog::TableProvider,
     common::tree_node::Transformed,
     datasource::source_as_provider,
     error::Result,
@@ -19,8 +22,8 @@ use galoo_storage::scan::{Column, EventFilter};
 
 use crate::{
     EventsTable,
-    optimizer::{fast_path::column_index_in, pushdown},
-    tables::events::ScanSource,
+    optimizer::{direct::FirstRows, fast_path::column_index_in, pushdown},
+    tables::{events::ScanSource, leaderboards::LeaderboardsTable, scan},
 };
 
 /// The largest LIMIT to which the rule applies. Larger limits read all events.
@@ -42,15 +45,16 @@ impl OptimizerRule for LatestEventsRule {
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let newest = if let LogicalPlan::Sort(sort) = &plan { newest_for(sort) } else { None };
         let Some(newest) = newest else { return Ok(Transformed::no(plan)) };
-        newest.substitute_in(plan)
+        scan::substitute(newest, plan)
     }
 }
 
-/// Returns the limited table if `sort` selects the newest events of a single scan.
-fn newest_for(sort: &Sort) -> Option<EventsTable> {
+/// Returns the limited table if `sort` selects the newest events or the first ranks of a single scan.
+fn newest_for(sort: &Sort) -> Option<Arc<dyn TableProvider>> {
     let count = sort.fetch.filter(|count| *count <= NEWEST_MAX)?;
     let (mut input, mut filters) = (sort.input.as_ref(), Vec::new());
-    let mut index = column_index_in(input, &sort.expr.first().filter(|first| !first.asc)?.expr)?;
+    let key = sort.expr.first()?;
+    let mut index = column_index_in(input, &key.expr)?;
     let scan = loop {
         input = match input {
             LogicalPlan::TableScan(scan) => break scan,
@@ -67,11 +71,16 @@ fn newest_for(sort: &Sort) -> Option<EventsTable> {
             _ => return None,
         };
     };
-    let provider = source_as_provider(&scan.source).ok()?;
+    let provider = source_as_provider(&scan.source).ok().filter(|_| scan.fetch.is_none())?;
+    let column = scan.projected_schema.field(index).name();
+    if let Some(boards) = provider.downcast_ref::<LeaderboardsTable>() {
+        let first = FirstRows { column, ascends: key.asc, count };
+        return Some(Arc::new(boards.with_first(first, filters.into_iter().chain(&scan.filters))?));
+    }
     let events = provider.downcast_ref::<EventsTable>()?;
-    let is_by_time = events.column(scan.projected_schema.field(index).name()) == Some(&Column::EventTime);
+    let is_newest_first = !key.asc && events.column(column) == Some(&Column::EventTime);
     let is_exact = filters.iter().all(|filter| scan.filters.contains(filter) && pushdown::is_exact(filter));
-    (is_by_time && is_exact && scan.fetch.is_none()).then(|| events.newest(count))
+    (is_newest_first && is_exact).then(|| Arc::new(events.newest(count)) as _)
 }
 
 /// Narrows the filters of `parts` to the time range of their newest `count` events, including ties.

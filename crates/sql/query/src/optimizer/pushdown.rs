@@ -1,4 +1,4 @@
-//! Filter pushdown for `events`: conjunctions of conditions on player, time, type and [`properties`], and
+//! Filter pushdown for `events`: conjunctions of conditions on player, times, type and [`properties`], and
 //! [`lookups`] in the indexes on properties.
 //!
 //! Most pushed-down filters only narrow the scan. DataFusion applies them again, so an over-approximation costs time
@@ -23,7 +23,12 @@ const EVENT_TIME: &str = "event_time";
 pub(crate) fn is_useful(filter: &Expr) -> bool {
     let mut narrowed = EventFilter::default();
     narrow(&mut narrowed, filter, EVENT_TIME);
-    narrowed != EventFilter::default()
+    narrowed != EventFilter::default() || ingest_times(std::slice::from_ref(filter)).is_some()
+}
+
+/// Returns the range of ingest times that the conjunction of `filters` allows, in milliseconds, if it restricts them.
+pub(crate) fn ingest_times(filters: &[Expr]) -> Option<Range<i64>> {
+    Some(time_range(filters, "ingest_time")).filter(|times| *times != (i64::MIN..i64::MAX))
 }
 
 /// Returns whether a shard returns exactly the events that pass `filter`.

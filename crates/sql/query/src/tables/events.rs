@@ -12,14 +12,13 @@ use arrow::{
 };
 use datafusion::{
     catalog::TableProvider,
-    common::tree_node::{Transformed, TreeNode},
-    datasource::provider_as_source,
     error::Result,
-    logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, TableType, utils::split_conjunction},
+    execution::TaskContext,
+    logical_expr::{Expr, TableProviderFilterPushDown, TableType, utils::split_conjunction},
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
 };
 use galoo_proto::{
-    Keyspace, Seq, TokenRange,
+    Keyspace, Seq,
     limits::PROPERTIES_MAX,
     peer::{
         EventsColumn, EventsScan, PropertyLookup, ShardSeqs, Texts, events_column::Source as ColumnSource,
@@ -43,6 +42,7 @@ use crate::{
     external,
     optimizer::{
         latest_events,
+        player_slices::Slice,
         pushdown::{self, lookups, properties},
     },
     rollup::analyze::ExprAnalyzer,
@@ -294,16 +294,6 @@ impl EventsTable {
         Self { newest: u32::try_from(count).ok(), ..self.clone() }
     }
 
-    /// Substitutes this table for the single table that `plan` scans.
-    pub(crate) fn substitute_in(self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        let source = provider_as_source(Arc::new(self));
-        plan.transform_down(|plan| {
-            let LogicalPlan::TableScan(mut scan) = plan else { return Ok(Transformed::no(plan)) };
-            scan.source = source.clone();
-            Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
-        })
-    }
-
     /// Returns the property predicates of `filter` that shards can evaluate.
     fn predicates(&self, filter: &Expr) -> Vec<Predicate> {
         let mut predicates = ExprAnalyzer(self).predicates(filter).unwrap_or_default();
@@ -364,10 +354,13 @@ impl EventsTable {
         let filters: Vec<Expr> = conjuncts.cloned().collect();
         let filter = pushdown::event_filter(&filters);
         let texts = |texts: Option<Vec<String>>| texts.map(|texts| Texts { texts });
+        let ingest_ms = pushdown::ingest_times(&filters);
         let scan = EventsScan {
             columns: projection.unwrap_or(&all).iter().map(column).collect(),
             time_from_ms: filter.time_ms.start,
             time_to_ms: filter.time_ms.end,
+            ingest_from_ms: ingest_ms.as_ref().map(|times| times.start),
+            ingest_to_ms: ingest_ms.map(|times| times.end),
             players: texts(filter.players),
             event_types: texts(filter.event_types),
             seqs: self.seqs.clone(),
@@ -491,31 +484,6 @@ fn assign_sources(
     Ok(assigned.into_iter().map(|(_, sources)| sources).collect())
 }
 
-/// Builds the execution plan that scans the events of `shards`.
-pub(crate) fn read(
-    scan: &EventsScan,
-    shards: &[View],
-    partitions: usize,
-    rows_max: Option<usize>,
-) -> Result<TableExec> {
-    let details = format!("events of {} shards", shards.len());
-    read_assigned(scan, details, rows_max, |reads, filter_of| assign_sources(shards, partitions, reads, filter_of))
-}
-
-/// Builds a scan with one partition for each of `slices`: a shard and a part of its token range.
-pub(crate) fn read_slices(scan: &EventsScan, slices: &[(View, TokenRange)]) -> Result<TableExec> {
-    read_assigned(scan, format!("events of {} slices", slices.len()), None, |reads, filter_of| {
-        let mut assigned = Vec::new();
-        for (view, tokens) in slices {
-            // A filter on the shard's own range would reject nothing.
-            let tokens = if *tokens == view.range() { TokenRange::FULL } else { *tokens };
-            let of_slice = |view: &View| Arc::new(EventFilter { tokens, ..Arc::unwrap_or_clone(filter_of(view)) });
-            assigned.extend(assign_sources(std::slice::from_ref(view), 1, reads, of_slice)?);
-        }
-        Ok(assigned)
-    })
-}
-
 /// Replaces the sequence numbers in a `column` of a source's batches with their tie keys.
 fn with_tie_keys(
     batches: Batches,
@@ -536,14 +504,16 @@ fn with_tie_keys(
     })))
 }
 
-/// Builds a scan. `assign` receives the scan's counters and each shard's filter, and returns the sources of each
-/// partition.
-fn read_assigned(
+/// Builds the execution plan that scans the events of `shards`.
+///
+/// In a task with a [`Slice`], any partition reads that slice instead of its own sources.
+pub(crate) fn read(
     scan: &EventsScan,
-    details: String,
+    shards: &[View],
+    partitions: usize,
     rows_max: Option<usize>,
-    assign: impl FnOnce(&Arc<ReadStats>, &dyn Fn(&View) -> Arc<EventFilter>) -> Result<Vec<Vec<ScanSource>>>,
 ) -> Result<TableExec> {
+    let details = format!("events of {} shards", shards.len());
     let columns: Arc<[Column]> = scan.columns.iter().map(column_of).collect();
     let schema = Arc::new(Schema::new(
         scan.columns.iter().map(|column| &column.name).zip(columns.iter()).map(field).collect::<Vec<_>>(),
@@ -554,6 +524,7 @@ fn read_assigned(
     let (conditions, page_conditions) = if is_wide { (of_properties, Vec::new()) } else { (Vec::new(), of_properties) };
     let filter = Arc::new(EventFilter {
         time_ms: scan.time_from_ms..scan.time_to_ms,
+        ingest_ms: scan.ingest_from_ms.unwrap_or(i64::MIN)..scan.ingest_to_ms.unwrap_or(i64::MAX),
         players: texts(&scan.players),
         event_types: texts(&scan.event_types),
         conditions,
@@ -571,9 +542,10 @@ fn read_assigned(
         }
         None => filter.clone(),
     };
-    let assigned = assign(&reads, &filter_of)?;
+    let assigned: Arc<[Vec<ScanSource>]> = assign_sources(shards, partitions, &reads, filter_of)?.into();
     let rows = assigned.iter().flatten().map(|(_, source, _)| source.rows()).sum();
-    let partitions = assigned.into_iter().enumerate().map(|(index, sources)| {
+    let partitions = (0..assigned.len()).map(|index| {
+        let assigned = assigned.clone();
         let columns = columns.clone();
         let renamed = schema.clone();
         let count = scan.newest;
@@ -581,32 +553,40 @@ fn read_assigned(
         // A reader that follows the sequence numbers and cannot remove an event must not receive it again after a move.
         let attribution =
             if scan.seqs.iter().all(|seqs| seqs.is_merged) { Attribution::Merged } else { Attribution::AsSent };
-        let open = move |cancel_check: &CancelCheck| -> galoo_storage::Result<_> {
+        let open = move |cancel_check: &CancelCheck, task: &TaskContext| -> Result<Batches> {
             let columns = columns.clone();
             let renamed = renamed.clone();
-            let mut sources = sources.clone();
+            let slice = task.session_config().get_extension::<Slice>();
+            let mut sources = match &slice {
+                Some(slice) => slice.select(assigned.iter().flatten()),
+                None => assigned[index].clone(),
+            };
             sources
                 .iter_mut()
                 .for_each(|(view, ..)| *view = view.attributed(attribution).with_cancel_check(cancel_check.clone()));
             if let Some(as_of_ms) = as_of_ms {
-                rewind_moves(sources.iter_mut().map(|(view, ..)| view), as_of_ms)?;
+                rewind_moves(sources.iter_mut().map(|(view, ..)| view), as_of_ms).map_err(external)?;
             }
             if let Some(count) = count {
-                latest_events::narrow(&mut sources, count as usize)?;
+                latest_events::narrow(&mut sources, count as usize).map_err(external)?;
             }
             let batches = sources.into_iter().flat_map(move |(view, source, filter)| {
                 let batches = view.source_batches(&source, &columns, &filter);
                 let batches = batches.and_then(|batches| with_tie_keys(batches, tie_column, &view, &source));
-                batches.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
+                let batches = batches.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))));
+                match &slice {
+                    Some(slice) => slice.counting(&source, batches),
+                    None => batches,
+                }
             });
             let batches = batches.map(move |batch| {
                 let batch = batch?;
                 let rows = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
                 Ok(RecordBatch::try_new_with_options(renamed.clone(), batch.columns().to_vec(), &rows)?)
             });
-            Ok(Box::new(batches) as Box<dyn Iterator<Item = _> + Send>)
+            Ok(Box::new(batches))
         };
-        Arc::new(Partition::new(schema.clone(), format!("events/{index}"), open)) as Arc<dyn PartitionStream>
+        Arc::new(Partition::in_task(schema.clone(), format!("events/{index}"), open)) as Arc<dyn PartitionStream>
     });
     let scan =
         TableExec::new(schema.clone(), partitions.collect(), None, rows_max, Arc::new(move || details.clone()), reads)?;

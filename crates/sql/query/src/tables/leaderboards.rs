@@ -45,11 +45,14 @@ const PARTITION_KEY: &str = "partition_key";
 const METADATA: &str = "metadata";
 
 /// A game's leaderboards in one read snapshot.
+#[derive(Clone)]
 pub(crate) struct LeaderboardsTable {
     views: Arc<[View]>,
     /// Whether the query has `AS OF`, which leaderboards cannot answer.
     is_historical: bool,
     schema: SchemaRef,
+    /// The query needs no higher rank.
+    rank_max: u64,
 }
 
 impl LeaderboardsTable {
@@ -69,7 +72,28 @@ impl LeaderboardsTable {
         if views.iter().any(|view| view.leaderboard_definitions().is_ok_and(|all| all.iter().any(has_more_columns))) {
             fields.extend([PARTITION_KEY, METADATA].map(|name| Field::new(name, DataType::Utf8View, true)));
         }
-        Self { views, is_historical, schema: Arc::new(Schema::new(fields)) }
+        Self { views, is_historical, schema: Arc::new(Schema::new(fields)), rank_max: u64::MAX }
+    }
+
+    /// Returns a copy with only the ranks that can be among the `first` rows that pass `filters`, if those are few.
+    pub(crate) fn with_first<'e>(
+        &self,
+        first: FirstRows<'_>,
+        mut filters: impl Iterator<Item = &'e Expr>,
+    ) -> Option<Self> {
+        // A filter on anything but the rankings could pass over their first ranks.
+        let selects_rankings = |filter: &Expr| {
+            let is_of_ranking = |name: &str| [LEADERBOARD, PERIOD_START, PARTITION_KEY].contains(&name);
+            !filter.is_volatile() && filter.column_refs().iter().all(|column| is_of_ranking(&column.name))
+        };
+        let FirstRows { column: RANK, ascends: true, count } = first else { return None };
+        filters.all(selects_rankings).then(|| Self { rank_max: self.rank_max.min(count as u64), ..self.clone() })
+    }
+
+    fn selection(&self, projected: &Schema, filters: &[Expr]) -> Selection {
+        let selection = Selection::of(filters);
+        let rank_max = selection.rank_max.min(self.rank_max);
+        Selection { has_metadata: projected.index_of(METADATA).is_ok(), rank_max, ..selection }
     }
 
     /// Returns whether a game has the table, which it does from its first leaderboard on. A corrupt row counts, so that
@@ -86,16 +110,8 @@ impl LeaderboardsTable {
         filters: &[Expr],
         first: Option<FirstRows<'_>>,
     ) -> Result<Option<RecordBatch>> {
-        let mut selection = Selection { has_metadata: projected.index_of(METADATA).is_ok(), ..Selection::of(filters) };
-        // A filter on anything but the rankings could pass over their first ranks.
-        let selects_rankings = |filter: &Expr| {
-            filter.column_refs().iter().all(|column| [LEADERBOARD, PARTITION_KEY].contains(&column.name.as_str()))
-        };
-        if let Some(FirstRows { column: RANK, ascends: true, count }) = first
-            && filters.iter().all(selects_rankings)
-        {
-            selection.rank_max = count as u64;
-        }
+        let limited = first.and_then(|first| self.with_first(first, filters.iter()));
+        let selection = limited.as_ref().unwrap_or(self).selection(projected, filters);
         if selection.players.is_none() && selection.rank_max > direct::ROWS_MAX as u64 {
             return Ok(None);
         }
@@ -130,7 +146,7 @@ impl LeaderboardsTable {
         let projected = Arc::new(self.schema.project(&columns)?);
         let views = self.views.clone();
         let schema = self.schema.clone();
-        let selection = Selection { has_metadata: projected.index_of(METADATA).is_ok(), ..Selection::of(filters) };
+        let selection = self.selection(&projected, filters);
         let details = match (&selection.players, selection.rank_max) {
             (Some(players), _) => format!("leaderboard ranks of {} players", players.len()),
             (None, u64::MAX) => "all leaderboard ranks".to_owned(),
@@ -406,6 +422,22 @@ mod tests {
         let (name, query) = ("leaderboards".to_owned(), "SELECT 7 AS mine".to_owned());
         world.views.push(ViewDefinition { name, query, ..ViewDefinition::default() });
         assert_eq!(text(&world, "SELECT * FROM leaderboards").await, "7");
+    }
+
+    #[tokio::test]
+    async fn a_limit_by_rank_reads_only_the_first_ranks() {
+        let world = with_scores();
+        for (rest, read, expected) in [
+            ("ORDER BY rank LIMIT 2", "up to 2", "bobcid"),
+            ("WHERE leaderboard = 'top' AND period_start IS NULL ORDER BY rank LIMIT 1 OFFSET 2", "up to 3", "ann"),
+            ("WHERE score < 9 ORDER BY rank LIMIT 2", "all leaderboard", "cidann"),
+            ("ORDER BY rank DESC LIMIT 1", "all leaderboard", "dan"),
+        ] {
+            let sql = format!("SELECT player_id FROM leaderboards {rest}");
+            assert_eq!(text(&world, &sql).await, expected, "{sql}");
+            let plan = world.ordered(&format!("EXPLAIN {sql}")).await.concat();
+            assert!(plan.contains(read), "{sql}: {plan}");
+        }
     }
 
     #[test]

@@ -33,6 +33,7 @@ use datafusion::{
     physical_expr::{LexOrdering, PhysicalSortExpr, expressions::Column},
     physical_plan::{ExecutionPlan, streaming::PartitionStream},
 };
+use galoo_proto::limits::PLAYERS_READ_MAX;
 use galoo_storage::{
     properties::{ColumnType, Property},
     rollup::{
@@ -81,6 +82,8 @@ pub struct RollupTable {
     ids: Ids,
     /// The positions of the columns that hold the text of a mixed property.
     mixed: Arc<[usize]>,
+    /// If set, the query needs only the rows of these players.
+    players: Option<Arc<[String]>>,
 }
 
 impl std::fmt::Debug for RollupTable {
@@ -146,6 +149,7 @@ impl RollupTable {
             mistyped: Arc::default(),
             ids: Ids::All,
             mixed: Arc::default(),
+            players: None,
         }
     }
 
@@ -294,7 +298,8 @@ impl RollupTable {
         let lag = lag.map_or_else(|error| error.to_string(), |events| format!("{events} unmaterialized events"));
         let edges = self.time.as_ref().map_or(Ok(0), |(_, edges)| edges.events(&self.views)).unwrap_or_default();
         let edges = if edges > 0 { format!(", about {edges} events in partial buckets") } else { String::new() };
-        format!("rollup {} of {} shards, {lag}{edges}", self.rollup.newest.table(self.tier), self.views.len())
+        let players = self.players.as_ref().map_or_else(String::new, |ids| format!(", {} named players", ids.len()));
+        format!("rollup {} of {} shards, {lag}{edges}{players}", self.rollup.newest.table(self.tier), self.views.len())
     }
 
     /// Builds the execution plan that reads the columns `shown` of `buckets`, plus the events in `edges`. `schema`
@@ -333,7 +338,11 @@ impl RollupTable {
                 let stored: Vec<usize> = stored.collect();
                 let parts = Parts::of(&definition, stored.iter().copied());
                 let slice = Slice { definition: definition.clone(), tier: table.tier, buckets_ms, parts };
-                let rows = RollupRows::with_edges(&views, &slice, &edges, &table.cache)?.reading(stored);
+                let rows = match table.players.as_ref().filter(|_| definition.groups_by_player()) {
+                    Some(players) => RollupRows::of_players(&views, &slice, players)?,
+                    None => RollupRows::with_edges(&views, &slice, &edges, &table.cache)?,
+                };
+                let rows = rows.reading(stored);
                 all.push(Batches {
                     are_lenient: are_lenient.clone(),
                     definition,
@@ -373,6 +382,14 @@ impl RollupTable {
         shown.map_or("", |(name, _)| name)
     }
 
+    /// Returns the only players whose rows can pass `filter`, if the rollup is grouped by player and they are few.
+    fn named_players(&self, filter: &Expr) -> Option<Vec<String>> {
+        let (column, players) = pushdown::alternatives(filter)?;
+        let OutputColumn::Group(index) = self.shown(column)? else { return None };
+        let is_player = self.rollup.newest.groups[index].operand == Operand::PlayerId;
+        (is_player && self.time.is_none() && players.len() <= PLAYERS_READ_MAX).then_some(players)
+    }
+
     /// Implements [`TableProvider::scan`].
     fn plan_scan(
         &self,
@@ -390,7 +407,8 @@ impl RollupTable {
             shown = indices.iter().map(|index| shown[*index]).collect();
             schema = Arc::new(schema.project(indices)?);
         }
-        self.read(shown, schema, buckets, edges, limit)
+        let players = filters.iter().find_map(|filter| self.named_players(filter)).map(Arc::from);
+        Self { players, ..self.clone() }.read(shown, schema, buckets, edges, limit)
     }
 }
 
@@ -593,7 +611,9 @@ impl TableProvider for RollupTable {
         }
         let bucket = self.bucket_column();
         let all = i64::MIN..i64::MAX;
-        Ok(pushdown::decide(filters, |filter| pushdown::time_range(std::slice::from_ref(filter), bucket) != all))
+        Ok(pushdown::decide(filters, |filter| {
+            pushdown::time_range(std::slice::from_ref(filter), bucket) != all || self.named_players(filter).is_some()
+        }))
     }
 
     forward_scan!(plan_scan);

@@ -9,9 +9,16 @@ use std::{
 
 use arrow::datatypes::SchemaRef;
 use datafusion::{
-    common::{Statistics, stats::Precision, tree_node::TreeNodeRecursion},
+    catalog::TableProvider,
+    common::{
+        Statistics,
+        stats::Precision,
+        tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+    },
+    datasource::provider_as_source,
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
+    logical_expr::LogicalPlan,
     physical_expr::{LexOrdering, PhysicalExpr},
     physical_plan::{
         DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions, StatisticsArgs,
@@ -70,6 +77,16 @@ pub(crate) fn of_players(views: &Arc<[View]>, players: Option<&Texts>) -> Arc<[V
     views.iter().filter(|view| tokens.iter().any(|token| view.range().contains(*token))).cloned().collect()
 }
 
+/// Substitutes `table` for the single table that `plan` scans.
+pub(crate) fn substitute(table: Arc<dyn TableProvider>, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let source = provider_as_source(table);
+    plan.transform_down(|plan| {
+        let LogicalPlan::TableScan(mut scan) = plan else { return Ok(Transformed::no(plan)) };
+        scan.source = source.clone();
+        Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
+    })
+}
+
 /// Builds the execution plan that scans `table` on the shards `views`.
 pub(crate) fn read(
     table: &Arc<Table>,
@@ -116,11 +133,6 @@ impl TableExec {
     pub(crate) fn with_note(self, note: &str) -> Self {
         let (details, note) = (self.details.clone(), note.to_owned());
         Self { details: Arc::new(move || format!("{}, {note}", details())), ..self }
-    }
-
-    /// Adopts the description of the scan that this one replaces.
-    pub(crate) fn with_description_of(self, replaced: &Self) -> Self {
-        Self { details: replaced.details.clone(), rows: replaced.rows, ..self }
     }
 
     /// Returns the scan's table and shards, if the scan can be split by shard.

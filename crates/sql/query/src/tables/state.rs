@@ -8,6 +8,7 @@ mod columns;
 mod conditions;
 mod direct;
 mod indexes;
+mod row_columns;
 pub(super) mod statement;
 #[cfg(test)]
 mod tests;
@@ -15,10 +16,7 @@ mod tests;
 use std::{collections::BTreeSet, sync::Arc};
 
 use arrow::{
-    array::{
-        ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatchOptions, StringViewArray,
-        TimestampMicrosecondArray,
-    },
+    array::{ArrayRef, Int64Array, RecordBatchOptions, StringViewArray, TimestampMicrosecondArray},
     datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit},
     record_batch::RecordBatch,
 };
@@ -32,12 +30,12 @@ use galoo_proto::{
     Hlc, Token,
     peer::{StateColumn, StateScan, Texts, state_column::Source, table_scan::Table},
     state::kind_name,
-    value::{Cell, Value, ValueKind, value::Kind},
+    value::{Cell, Value, ValueKind},
 };
 use galoo_storage::{
-    properties::{ColumnType, Kinds, Profile, Property, float_text},
+    properties::{ColumnType, Kinds, Profile},
     scan::ReadStats,
-    view::{self, CancelCheck, Ids, RowCells, RowFilter, View},
+    view::{self, CancelCheck, Ids, RowCells, RowFilter, ValueBuilder, View},
 };
 use tokio::task::spawn_blocking;
 
@@ -85,19 +83,6 @@ impl std::fmt::Debug for StateTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StateTable").field("shards", &self.views.len()).finish_non_exhaustive()
     }
-}
-
-/// Formats a cell's value as text. Returns `None` for null.
-fn kind_text(kind: &Kind) -> Option<String> {
-    Some(match kind {
-        Kind::Null(_) => return None,
-        Kind::Bool(value) => value.to_string(),
-        Kind::Int(value) => value.to_string(),
-        Kind::Float(value) if value.is_finite() => float_text(*value),
-        Kind::Float(value) => value.to_string(),
-        Kind::String(text) | Kind::Json(text) => text.clone(),
-        Kind::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
-    })
 }
 
 fn column(name: &str, source: Source, kind: ValueKind) -> StateColumn {
@@ -372,7 +357,12 @@ fn rows_of(view: &View, scan: &StateScan, filter: &RowFilter) -> galoo_storage::
 pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_max: Option<usize>) -> Result<TableExec> {
     let schema = schema_of(&scan.columns);
     let partitions = partitions.max(1);
+    // A limit ends the scan of single rows sooner than that of blocks.
+    let columns = row_columns::of(scan).filter(|_| rows_max.is_none());
     let streams = (0..partitions).map(|part| {
+        if let Some(columns) = &columns {
+            return row_columns::partition(shards, (part, partitions), row_filter(scan).ids, columns, &schema);
+        }
         let shards: Vec<View> = shards.iter().skip(part).step_by(partitions).cloned().collect();
         let (scan, stream_schema) = (scan.clone(), schema.clone());
         let open = move |_: &CancelCheck| -> galoo_storage::Result<_> {
@@ -388,7 +378,11 @@ pub(crate) fn read(scan: &StateScan, shards: &[View], partitions: usize, rows_ma
     let streams = streams.collect();
     let details = format!("{} of {} shards", if scan.by_player { "players" } else { "cells" }, shards.len());
     let details = Arc::new(move || details.clone());
-    TableExec::new(schema, streams, None, rows_max, details, Arc::new(ReadStats::default()))
+    let exec = TableExec::new(schema, streams, None, rows_max, details, Arc::new(ReadStats::default()))?;
+    Ok(match row_columns::estimated_rows(shards, scan).map_err(external)? {
+        Some(rows) => exec.with_row_count(rows),
+        None => exec,
+    })
 }
 
 fn batch(scan: &StateScan, schema: &SchemaRef, rows: &[RowCells]) -> galoo_storage::Result<RecordBatch> {
@@ -431,34 +425,10 @@ fn texts<'a>(texts: impl Iterator<Item = Option<&'a str>>) -> ArrayRef {
 }
 
 /// Builds an array of the column's type. Values that do not fit the type become null.
-#[expect(clippy::cast_precision_loss, reason = "a float column is chosen only where every integer is exact")]
-fn values<'a>(column: &StateColumn, values: impl Iterator<Item = Option<&'a Value>>) -> ArrayRef {
-    let kinds = values.map(|value| value.and_then(|value| value.kind.as_ref()));
-    match column.kind() {
-        ValueKind::Bool => {
-            let value = |kind: Option<&Kind>| if let Some(Kind::Bool(value)) = kind { Some(*value) } else { None };
-            Arc::new(kinds.map(value).collect::<BooleanArray>())
-        }
-        ValueKind::Int => {
-            let value = |kind: Option<&Kind>| match kind {
-                Some(Kind::Int(value)) => Some(*value),
-                Some(Kind::Float(value)) => galoo_proto::state::exact_integer(*value),
-                Some(Kind::String(text)) => Property::String(text.as_str().into()).as_int(),
-                _ => None,
-            };
-            Arc::new(kinds.map(value).collect::<Int64Array>())
-        }
-        ValueKind::Float => {
-            let value = |kind: Option<&Kind>| match kind {
-                Some(Kind::Float(value)) => Some(*value),
-                Some(Kind::Int(value)) => Some(*value as f64),
-                Some(Kind::String(text)) => Property::String(text.as_str().into()).as_float(),
-                _ => None,
-            };
-            Arc::new(kinds.map(value).collect::<Float64Array>())
-        }
-        _ => Arc::new(kinds.map(|kind| kind.and_then(kind_text)).collect::<StringViewArray>()),
-    }
+fn values<'a>(column: &StateColumn, values: impl ExactSizeIterator<Item = Option<&'a Value>>) -> ArrayRef {
+    let mut builder = ValueBuilder::new(column.kind(), values.len());
+    values.for_each(|value| builder.append(value.and_then(|value| value.kind.as_ref())));
+    builder.finish()
 }
 
 impl TableProvider for StateTable {

@@ -1,19 +1,34 @@
 //! Table partitions that read shards on blocking threads, with bounded read-ahead.
+//!
+//! Passing a batch to another thread costs two context switches and the processor's cache. An operator that reduces a
+//! scan to few rows therefore runs on the scan's thread ([`ScanThread`]), and only its results change threads.
 
-use std::{fmt, sync::Arc};
+use std::{any::Any, collections::HashMap, fmt, sync::Arc};
 
 use arrow::{array::RecordBatch, datatypes::SchemaRef};
 use datafusion::{
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_plan::{stream::RecordBatchReceiverStreamBuilder, streaming::PartitionStream},
+    physical_plan::{
+        ExecutionPlan,
+        stream::{RecordBatchReceiverStreamBuilder, RecordBatchStreamAdapter},
+        streaming::PartitionStream,
+    },
 };
+use futures::{StreamExt, executor::block_on_stream, stream};
 use galoo_storage::{
+    Error,
     scan::Step,
     view::{Batches, CancelCheck},
 };
+use tokio::sync::mpsc::Sender;
 
-use crate::{external, limits::share::Client, read_ahead::ReadAhead};
+use crate::{
+    external,
+    limits::share::{Client, Pieces},
+    pass_through::PassThrough,
+    read_ahead::ReadAhead,
+};
 
 /// Maximum number of buffered batches. The reader blocks when the buffer is full.
 const BATCHES_AHEAD_MAX: usize = 1;
@@ -25,6 +40,7 @@ type Open = Arc<dyn Fn(&CancelCheck, &TaskContext) -> Result<Rows> + Send + Sync
 
 /// One partition of a table. Each execution calls `open` again. A reader that works for a long time without producing a
 /// batch must call the cancellation check.
+#[derive(Clone)]
 pub(crate) struct Partition {
     schema: SchemaRef,
     name: String,
@@ -66,6 +82,37 @@ impl Partition {
     pub(crate) fn awaited_by_others(self) -> Self {
         Self { pauses_within: false, ..self }
     }
+
+    /// Returns the batches, which are read on the calling thread. It does nothing until the first is requested.
+    fn rows(self, thread: Arc<Thread>, task: Arc<TaskContext>) -> Rows {
+        let read_ahead = task.session_config().get_extension::<ReadAhead>();
+        let mut opened: Option<Rows> = None;
+        let next = move || {
+            let is_first = opened.is_none();
+            let batches = match &mut opened {
+                Some(_) if thread.proceed(true) == Step::Cancel => return Err(external(Error::Cancelled)),
+                Some(batches) => batches,
+                None => {
+                    let (thread, pauses_within) = (thread.clone(), self.pauses_within);
+                    let cancel_check: CancelCheck = Arc::new(move || thread.proceed(pauses_within));
+                    opened.insert((self.open)(&cancel_check, &task)?)
+                }
+            };
+            let batch = batches.next().transpose()?;
+            if let Some(estimate) = &read_ahead {
+                estimate.record(batch.as_ref().map_or(0, RecordBatch::get_array_memory_size), is_first);
+            }
+            Ok(batch)
+        };
+
+        // The reader is dropped at its end or its first error.
+        let mut next = Some(next);
+        Box::new(std::iter::from_fn(move || {
+            let item = next.as_mut()?().transpose();
+            next.take_if(|_| !matches!(item, Some(Ok(_))));
+            item
+        }))
+    }
 }
 
 impl fmt::Debug for Partition {
@@ -80,39 +127,92 @@ impl PartitionStream for Partition {
     }
 
     fn execute(&self, task: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let mut builder = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), BATCHES_AHEAD_MAX);
-        let batches = builder.tx();
-        let open = self.open.clone();
-        let client = Client::current();
-        let pauses_within = self.pauses_within;
-        let read = move || {
-            let (pieces, taken) = (Arc::new(client.map(Client::pieces)), batches.clone());
-            let proceed = move |throttles: bool| {
-                match pieces.as_ref() {
-                    Some(pieces) if throttles => pieces.throttle(),
-                    Some(pieces) => _ = pieces.count(),
-                    None => {}
-                }
-                if taken.is_closed() { Step::Cancel } else { Step::Continue }
-            };
-            let within = proceed.clone();
-            let cancel_check: CancelCheck = Arc::new(move || within(pauses_within));
-            let read_ahead = task.session_config().get_extension::<ReadAhead>();
-            let mut is_first = true;
-            let mut record =
-                |bytes| read_ahead.iter().for_each(|estimate| estimate.record(bytes, std::mem::take(&mut is_first)));
-            for batch in open(&cancel_check, &task)? {
-                let batch = batch?;
-                record(batch.get_array_memory_size());
-                // Stop if the query has ended and dropped the receiver.
-                if batches.blocking_send(Ok(batch)).is_err() || proceed(true) == Step::Cancel {
-                    break;
-                }
+        let partition = self.clone();
+        match task.session_config().get_extension::<Thread>() {
+            Some(thread) => {
+                Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), stream::iter(partition.rows(thread, task))))
             }
-            record(0);
-            Ok(())
+            None => spawn(self.schema.clone(), false, move |thread| Ok(partition.rows(thread, task))),
+        }
+    }
+}
+
+/// A blocking thread that works for a query. As an extension of a task, it is the thread that polls the task's scans.
+struct Thread {
+    pieces: Option<Pieces>,
+    results: Sender<Result<RecordBatch>>,
+}
+
+impl Thread {
+    /// Charges the thread's CPU time, sleeps if it `throttles`, and returns whether the query still wants rows.
+    fn proceed(&self, throttles: bool) -> Step {
+        match &self.pieces {
+            Some(pieces) if throttles => pieces.throttle(),
+            Some(pieces) => _ = pieces.count(),
+            None => {}
+        }
+        if self.results.is_closed() { Step::Cancel } else { Step::Continue }
+    }
+}
+
+/// Returns the batches that `open` produces on a blocking thread. If it `throttles`, the thread may sleep after each.
+fn spawn(
+    schema: SchemaRef,
+    throttles: bool,
+    open: impl FnOnce(Arc<Thread>) -> Result<Rows> + Send + 'static,
+) -> SendableRecordBatchStream {
+    let mut builder = RecordBatchReceiverStreamBuilder::new(schema, BATCHES_AHEAD_MAX);
+    let results = builder.tx();
+    let client = Client::current();
+    builder.spawn_blocking(move || {
+        let thread = Arc::new(Thread { pieces: client.map(Client::pieces), results });
+        for batch in open(thread.clone())? {
+            // Stop if the query has ended and dropped the receiver.
+            if thread.results.blocking_send(Ok(batch?)).is_err() || throttles && thread.proceed(true) == Step::Cancel {
+                break;
+            }
+        }
+        Ok(())
+    });
+    builder.build()
+}
+
+/// Returns a copy of a task with one more extension. It has no functions, which only the decoding of a plan needs.
+pub(crate) fn with_extension<T: Any + Send + Sync>(task: &TaskContext, extension: Arc<T>) -> TaskContext {
+    let config = task.session_config().clone().with_extension(extension);
+    let (id, session) = (task.task_id(), task.session_id());
+    let runtime = task.runtime_env();
+    TaskContext::new(id, session, config, HashMap::new(), HashMap::new(), HashMap::new(), HashMap::new(), runtime)
+}
+
+/// Runs each partition of its input, with the scan below it, on one blocking thread. No operator in the input may poll
+/// the scan from a task of its own.
+#[derive(Debug)]
+pub(crate) struct ScanThread;
+
+impl PassThrough for ScanThread {
+    const NAME: &'static str = "ScanThread";
+
+    fn for_new_input(&self) -> Self {
+        Self
+    }
+
+    fn execute(
+        &self,
+        input: &Arc<dyn ExecutionPlan>,
+        partition: usize,
+        task: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let schema = input.schema();
+        let input = input.clone();
+        // The thread starts at the first poll, because the input's expressions may need the result of a subquery.
+        let start = async move {
+            spawn(input.schema(), true, move |thread| {
+                // Tokio's executor would forbid the blocking calls of cold and remote reads.
+                let batches = input.execute(partition, Arc::new(with_extension(&task, thread)))?;
+                Ok(Box::new(block_on_stream(batches)) as Rows)
+            })
         };
-        builder.spawn_blocking(read);
-        builder.build()
+        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream::once(start).flatten())))
     }
 }

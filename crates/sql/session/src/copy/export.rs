@@ -6,22 +6,25 @@
 //! OF` time. An export of tables without history (rollups, system tables) restarts from the beginning instead. A
 //! completed export is never overwritten.
 //!
+//! The query is planned once. If a filter on the day reaches all of its scans of events, it runs once for each day
+//! that has rows. Otherwise it runs once, sorted by day.
+//!
 //! The store makes each file durable before the manifest lists it, and aborts the upload of a file that is dropped
 //! before it is closed.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use chrono::{DateTime, SecondsFormat};
 use datafusion::{
     arrow::{
-        array::{ArrayRef, AsArray, RecordBatch},
-        compute::cast,
+        array::{Array, ArrayRef, RecordBatch},
+        compute::partition,
         csv,
-        datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit, TimestampMillisecondType},
+        datatypes::{DataType, Field, FieldRef, Schema, SchemaRef},
         json,
     },
     execution::SendableRecordBatchStream,
@@ -30,7 +33,7 @@ use datafusion::{
         basic::{Compression, ZstdLevel},
         file::properties::WriterProperties,
     },
-    sql::sqlparser::ast::{BinaryOperator, Expr, Query, SelectItem},
+    sql::sqlparser::ast::Query,
 };
 use futures::StreamExt;
 use galoo_pgtypes::{
@@ -38,6 +41,7 @@ use galoo_pgtypes::{
     arrow::{UNCONSTRAINED, type_of_field},
     sqlstate,
 };
+use galoo_query::by_day::{ByDay, days_of};
 use object_store::{ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -48,16 +52,15 @@ use crate::{
     parse::{Parsed, query::time_of},
     plan::{self, Planned},
     session::{Identity, Settings},
-    trees,
 };
 
 /// The file name of the manifest in the export directory.
 const MANIFEST: &str = "_copy.json";
 /// Size at which a buffered Parquet row group is flushed.
 const ROW_GROUP_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of days that one export may span.
-const DAYS_MAX: i64 = 20_000;
-const DAY_MS: i64 = 86_400_000;
+/// Maximum number of files of one export. The manifest lists them all, and is written again after each.
+const FILES_MAX: usize = 20_000;
+const DAY_SECONDS: i64 = 86_400;
 /// The default partitioning column, used if the query has it and `PARTITION_BY` is not given.
 const EVENT_TIME: &str = "event_time";
 
@@ -122,9 +125,6 @@ struct Manifest {
 fn failed(error: impl fmt::Display) -> SqlError {
     SqlError::new(sqlstate::IO_ERROR, format!("could not access export file: {error}"))
 }
-
-/// The select items and the condition of a query over the rows of an export.
-type Over = (Vec<SelectItem>, Option<Expr>);
 
 /// A running export.
 struct ExportJob<'a> {
@@ -219,31 +219,19 @@ impl ExportJob<'_> {
         let Some(moment) = moment else { return Ok(None) };
         let moment =
             DateTime::from_timestamp_millis(moment).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true);
-        if self.plan(None, Some(&moment)).await.is_err() && own.is_none() {
-            self.plan(None, None).await?;
+        if self.plan(Some(&moment)).await.is_err() && own.is_none() {
+            self.plan(None).await?;
             return Ok(None);
         }
         Ok(Some(moment))
     }
 
-    /// Plans the query at `as_of`. If `over` is given, plans these items and this condition over its rows instead.
-    async fn plan(&self, over: Option<Over>, as_of: Option<&str>) -> Result<(Parsed, Planned), SqlError> {
-        let is_whole = over.is_none();
-        let mut query = self.export.query.clone();
-        if let Some((items, filter)) = over {
-            query = trees::select(items, trees::only(trees::derived(query, "copied", &[])), filter);
-        }
-        let parsed = Parsed::of(query)?.read_at(as_of.map(str::to_owned))?;
+    /// Plans the query at `as_of`.
+    async fn plan(&self, as_of: Option<&str>) -> Result<(Parsed, Planned), SqlError> {
+        let parsed = Parsed::of(self.export.query.clone())?.read_at(as_of.map(str::to_owned))?;
         let planned = plan::plan(self.shared, self.identity, self.settings, &parsed, true).await?;
-        if is_whole {
-            planned.check_complete()?;
-        }
+        planned.check_complete()?;
         Ok((parsed, planned))
-    }
-
-    async fn rows(&self, over: Option<Over>) -> Result<SendableRecordBatchStream, SqlError> {
-        let (_, planned) = self.plan(over, self.manifest.as_of.as_deref()).await?;
-        plan::execute(self.shared, planned).await
     }
 
     /// Writes the manifest.
@@ -255,107 +243,114 @@ impl ExportJob<'_> {
     }
 
     async fn write_files(&mut self) -> Result<(), SqlError> {
-        let Some((column, sql)) = self.column().await? else {
-            let rows = self.rows(None).await?;
-            return self.file(format!("part-0.{}", self.manifest.format), rows).await;
+        let (parsed, planned) = self.plan(self.manifest.as_of.as_deref()).await?;
+        self.fields = Columns::of_query(&planned.plan, &parsed).fields;
+        let Some(column) = self.column(planned.plan.schema().as_arrow())? else {
+            return self.write_rows(plan::execute(self.shared, planned).await?, None).await;
         };
-        let matching = |condition: Expr| Some((vec![trees::wildcard()], Some(condition)));
-        for day in self.days(&column).await? {
-            let date = DateTime::from_timestamp_millis(day * DAY_MS).unwrap_or_default();
-            let next = date + chrono::Duration::days(1);
-            let name = format!("date={}/part-0.{}", date.format("%Y-%m-%d"), self.manifest.format);
-            if self.manifest.files.contains_key(&name) {
-                continue;
-            }
-            // Days are in UTC, whatever the session's time zone is.
-            let (kind, offset) = if sql == Type::TimestampTz { (sql, "+00") } else { (Type::Timestamp, "") };
-            let compare = |op: BinaryOperator, time: DateTime<Utc>| {
-                let time = trees::text(&format!("{}{offset}", time.format("%Y-%m-%d 00:00:00")));
-                trees::binary(trees::column(&column), op, trees::cast(time, kind))
-            };
-            let in_day = trees::binary(
-                compare(BinaryOperator::GtEq, date),
-                BinaryOperator::And,
-                compare(BinaryOperator::Lt, next),
-            );
-            let rows = self.rows(matching(in_day)).await?;
-            self.file(name, rows).await?;
+        let shared = self.shared;
+        let rows = |plan| plan::execute(shared, planned.derived(plan));
+        let by_day = ByDay::new(planned.plan.clone(), column);
+        if !by_day.prunes_days(planned.session())? {
+            return self.write_rows(rows(by_day.sorted()?).await?, Some(column)).await;
         }
-        // Rows with a null time go to Hive's default partition.
-        let name = format!("date=__HIVE_DEFAULT_PARTITION__/part-0.{}", self.manifest.format);
-        let rows = self.rows(matching(Expr::IsNull(Box::new(trees::column(&column))))).await?;
-        self.file(name, rows).await
+
+        let mut days = BTreeSet::new();
+        let mut found = rows(by_day.days()?).await?;
+        while let Some(batch) = found.next().await.transpose()? {
+            days.extend(&days_of(batch.column(0))?);
+        }
+        drop(found);
+        check_file_count(days.len())?;
+        for day in days {
+            if !self.manifest.files.contains_key(&self.name_of(day)) {
+                self.write_rows(rows(by_day.of_day(day)?).await?, Some(column)).await?;
+            }
+        }
+        Ok(())
     }
 
-    /// Returns the partitioning column and its type, if any, and records the result columns.
-    async fn column(&mut self) -> Result<Option<(String, Type)>, SqlError> {
-        let (parsed, planned) = self.plan(None, self.manifest.as_of.as_deref()).await?;
-        self.fields = Columns::of_query(&planned.plan, &parsed).fields;
-        let schema = planned.plan.schema().as_arrow();
+    /// Returns the position of the partitioning column, if there is one.
+    fn column(&self, schema: &Schema) -> Result<Option<usize>, SqlError> {
         let name = self.manifest.partition_by.as_deref().unwrap_or(EVENT_TIME);
-        match schema.field_with_name(name).map(|field| type_of_field(field).map_or(Type::Text, |(sql, _)| sql)) {
-            Ok(sql @ (Type::Date | Type::Timestamp | Type::TimestampTz)) => Ok(Some((name.to_owned(), sql))),
+        let type_of = |field| type_of_field(field).map_or(Type::Text, |(sql, _)| sql);
+        match schema.column_with_name(name).map(|(position, field)| (position, type_of(field))) {
+            Some((position, Type::Date | Type::Timestamp | Type::TimestampTz)) => Ok(Some(position)),
             _ if self.manifest.partition_by.is_none() => Ok(None),
-            Ok(sql) => {
+            Some((_, sql)) => {
                 let message = format!("PARTITION_BY column {name:?} must be a timestamp or date, not {sql}");
                 Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message))
             }
-            Err(_) => {
+            None => {
                 Err(SqlError::new(sqlstate::UNDEFINED_COLUMN, format!("PARTITION_BY column {name:?} does not exist")))
             }
         }
     }
 
-    /// Returns the range of days that the rows span, in days since the Unix epoch.
-    async fn days(&self, column: &str) -> Result<std::ops::Range<i64>, SqlError> {
-        let bounds = ["min", "max"].map(|function| trees::call(function, vec![trees::column(column)]));
-        let mut rows = self.rows(Some((trees::numbered(bounds), None))).await?;
-        let Some(batch) = rows.next().await.transpose()? else { return Ok(0..0) };
-        let day = |index: usize| -> Result<Option<i64>, SqlError> {
-            let times = cast(batch.column(index), &DataType::Timestamp(TimeUnit::Millisecond, None))?;
-            let times = times.as_primitive::<TimestampMillisecondType>();
-            Ok(times.iter().next().flatten().map(|time| time.div_euclid(DAY_MS)))
-        };
-        let (Some(first), Some(last)) = (day(0)?, day(1)?) else { return Ok(0..0) };
-        if last - first >= DAYS_MAX {
-            let message = format!("{column:?} spans {} days; the limit for one export is {DAYS_MAX}", last - first + 1);
-            return Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message));
-        }
-        Ok(first..last + 1)
+    /// Returns the name of a day's file. Rows with a null time go to Hive's default partition.
+    fn name_of(&self, day: Option<i32>) -> String {
+        let date = day.and_then(|day| DateTime::from_timestamp(i64::from(day) * DAY_SECONDS, 0));
+        let date = date.map_or("__HIVE_DEFAULT_PARTITION__".to_owned(), |date| date.format("%Y-%m-%d").to_string());
+        format!("date={date}/part-0.{}", self.manifest.format)
     }
 
-    /// Writes one file and records it in the manifest once it is complete. Writes nothing if there are no rows.
-    async fn file(&mut self, name: String, mut rows: SendableRecordBatchStream) -> Result<(), SqlError> {
-        let mut first = None;
+    /// Writes rows to one file, or to one for each day of `column`, by which they must be grouped. It skips the files
+    /// that the manifest has, and writes nothing if there are no rows.
+    async fn write_rows(&mut self, mut rows: SendableRecordBatchStream, column: Option<usize>) -> Result<(), SqlError> {
+        let mut open: Option<OpenFile> = None;
         while let Some(batch) = rows.next().await.transpose()? {
-            if batch.num_rows() > 0 {
-                first = Some(batch);
-                break;
+            let mut parts = Vec::new();
+            match column {
+                Some(column) => {
+                    let days = days_of(batch.column(column))?;
+                    for range in partition(&[Arc::new(days.clone())])?.ranges() {
+                        let day = days.is_valid(range.start).then(|| days.value(range.start));
+                        parts.push((self.name_of(day), batch.slice(range.start, range.len())));
+                    }
+                }
+                None if batch.num_rows() == 0 => {}
+                None => parts.push((format!("part-0.{}", self.manifest.format), batch)),
+            }
+
+            for (name, part) in parts {
+                self.close(open.take_if(|open| open.name != name)).await?;
+                if self.manifest.files.contains_key(&name) {
+                    continue;
+                }
+                if !self.export.target.contains("://") {
+                    self.shared.backend.check_capacity()?;
+                }
+                let open = match &mut open {
+                    Some(open) => open,
+                    None => open.insert(self.open(name, part.schema_ref())?),
+                };
+                open.rows += part.num_rows() as u64;
+                open.file.write(&self.stored(&open.schema, &part)?).await?;
             }
         }
-        let Some(first) = first else { return Ok(()) };
+        self.close(open).await
+    }
+
+    fn open(&self, name: String, rows: &Schema) -> Result<OpenFile, SqlError> {
+        check_file_count(self.manifest.files.len() + 1)?;
         let stored = |(field, described): (&FieldRef, &FieldRef)| {
             let is_text = self.manifest.format.needs_text(described);
             let kind = zoned_type(&field.as_ref().clone().with_metadata(described.metadata().clone()));
             let kind = if is_text { DataType::Utf8 } else { portable_type(&kind) };
             field.as_ref().clone().with_name(described.name()).with_data_type(kind)
         };
-        let fields: Vec<Field> = first.schema().fields().iter().zip(&self.fields).map(stored).collect();
+        let fields: Vec<Field> = rows.fields().iter().zip(&self.fields).map(stored).collect();
         let schema = Arc::new(Schema::new(fields));
         let path = name.split('/').fold(self.dir.clone(), Path::join);
-        let is_local = !self.export.target.contains("://");
-        let check_capacity = || if is_local { self.shared.backend.check_capacity() } else { Ok(()) };
-        check_capacity()?;
-        let mut file = File::open(self.manifest.format, self.store.clone(), path, schema.clone())?;
-        let mut count = first.num_rows() as u64;
-        file.write(&self.stored(&schema, &first)?).await?;
-        while let Some(batch) = rows.next().await.transpose()? {
-            check_capacity()?;
-            count += batch.num_rows() as u64;
-            file.write(&self.stored(&schema, &batch)?).await?;
-        }
+        let file = File::open(self.manifest.format, self.store.clone(), path, schema.clone())?;
+        Ok(OpenFile { name, schema, file, rows: 0 })
+    }
+
+    /// Completes a file, and then records it in the manifest.
+    async fn close(&mut self, open: Option<OpenFile>) -> Result<(), SqlError> {
+        let Some(OpenFile { name, file, rows, .. }) = open else { return Ok(()) };
         file.close().await?;
-        self.manifest.files.insert(name, count);
+        self.manifest.files.insert(name, rows);
         self.write_manifest().await
     }
 
@@ -372,6 +367,19 @@ impl ExportJob<'_> {
         }
         conform(schema, &arrays, batch.num_rows())
     }
+}
+
+fn check_file_count(count: usize) -> Result<(), SqlError> {
+    let message = || format!("the rows have more than {FILES_MAX} different days, which is the limit for one export");
+    if count > FILES_MAX { Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message())) } else { Ok(()) }
+}
+
+/// The file of the latest rows.
+struct OpenFile {
+    name: String,
+    schema: SchemaRef,
+    file: File,
+    rows: u64,
 }
 
 /// A file that is being written. It becomes visible only when it is closed.

@@ -71,6 +71,17 @@ impl Planned {
         Self { retry: None, ..self }
     }
 
+    /// Returns the session in which the query was planned.
+    pub(crate) fn session(&self) -> &SessionState {
+        &self.session
+    }
+
+    /// Returns another query over the same snapshot, whose `plan` must have been derived from this one's.
+    pub(crate) fn derived(&self, plan: LogicalPlan) -> Self {
+        let (session, writes) = (self.session.clone(), self.writes.clone());
+        Self { session, plan, coalescing: None, retry: None, writes, direct_permit: None }
+    }
+
     /// Substitutes the values of `$1`, `$2` and so on, each in the representation that the plan expects.
     pub fn bind(&mut self, values: &ParamValues) -> Result<(), SqlError> {
         let mut values = values.clone();

@@ -14,7 +14,7 @@ use datafusion::{
     logical_expr::{AggregateUDF, registry::FunctionRegistry},
 };
 
-pub(crate) use self::sum::checked_sum;
+pub(crate) use self::sum::{checked_sum, overflow as sum_overflow};
 pub(super) use self::{distinct_key::distinct_key, sliding::sliding};
 
 /// The names of the aggregates of intervals, and then of the ordered sets.

@@ -6,7 +6,11 @@ use datafusion::{
     error::Result,
     logical_expr::{Expr, Operator, binary::comparison_coercion, binary_expr, lit, utils::conjunction},
 };
-use galoo_pgtypes::{Type, arrow::Operation, sqlstate};
+use galoo_pgtypes::{
+    Type, Value,
+    arrow::{Operation, value_at},
+    sqlstate,
+};
 
 use super::{
     Typer,
@@ -121,8 +125,31 @@ impl Typer<'_> {
             {
                 return self.compare_milliseconds(column.clone(), operator, bound.clone());
             }
+            if let Some(operator) = operator
+                && let Some(bound) = self.as_duration(&column.ty.arrow, bound)
+            {
+                return Ok(binary_expr(column.expr.clone(), operator, lit(bound)));
+            }
         }
         self.compare_keys(left, operator, right)
+    }
+
+    /// Returns a constant interval as a value of `duration`, if that is the type of a difference of times and can hold
+    /// it. The comparison then needs no key for each row.
+    fn as_duration(&self, duration: &DataType, bound: &Typed) -> Option<ScalarValue> {
+        let DataType::Duration(unit) = duration else { return None };
+        bound.expr.as_literal().filter(|_| bound.ty.is(Type::Interval) || bound.ty.is_unknown)?;
+        let interval = self.convert(bound.clone(), &SqlType::of(Type::Interval)).ok()?;
+        let array = interval.expr.as_literal()?.to_array().ok()?;
+        let Ok(Value::Interval(interval)) = value_at(array.as_ref(), 0) else { return None };
+        let micros = i64::try_from(interval.length_micros()).ok()?;
+        match unit {
+            TimeUnit::Millisecond if micros % 1_000 == 0 => {
+                Some(ScalarValue::DurationMillisecond(Some(micros / 1_000)))
+            }
+            TimeUnit::Microsecond => Some(ScalarValue::DurationMicrosecond(Some(micros))),
+            _ => None,
+        }
     }
 
     fn compare_keys(&self, left: Typed, operator: Operator, right: Typed) -> Result<Expr> {

@@ -13,11 +13,11 @@ use arrow::{
 use datafusion::{
     catalog::TableProvider,
     error::Result,
-    logical_expr::{Expr, LogicalPlan, WindowFrame, WindowFrameBound, WindowFrameUnits},
+    logical_expr::{LogicalPlan, WindowFrame, WindowFrameBound, WindowFrameUnits},
 };
 use galoo_pgtypes::{
-    Type, Zone,
-    arrow::{Operation, Routine, TYPE_KEY},
+    Type,
+    arrow::{Operation, TYPE_KEY},
     sqlstate,
 };
 
@@ -36,7 +36,6 @@ pub(crate) const INSTANT: &str = "time.instant";
 /// member of the series to a bucket. They use only the type of their second argument, which is a bucket.
 pub(super) const TO_SERIES: &str = "time.to_series";
 pub(super) const FROM_SERIES: &str = "time.from_series";
-const HOUR_MS: i64 = 3_600_000;
 
 /// Returns whether a column of a table is an instant. Lookup tables have another unit, and a view records its types.
 pub(super) fn is_instant(table: &dyn TableProvider, field: &Field, has_zoned_times: bool) -> bool {
@@ -69,30 +68,6 @@ pub(crate) fn with_instants(plan: LogicalPlan, names: &[&str]) -> Result<Logical
     };
     let types = plan.schema().fields().iter().map(typed).collect();
     marked(Relation { plan: unmarked(plan), types })
-}
-
-/// If `expr` is the local hour, day or longer period of `event_time`, returns the width of the UTC buckets in which it is
-/// constant.
-pub(crate) fn local_step_ms(expr: &Expr) -> Option<i64> {
-    let Expr::ScalarFunction(call) = expr else { return None };
-    let text = call.args.first().filter(|_| call.name() == kernel::CALL)?.as_literal()?.try_as_str().flatten()?;
-    let routine: Routine = text.parse().ok()?;
-    let time = match (&routine.operation, &call.args[1..]) {
-        (Operation::Cast(Type::Date), [time]) => time,
-        (Operation::Function(function), [Expr::Literal(unit, _), time]) if function.name == "date_trunc" => {
-            let unit = unit.try_as_str().flatten()?.to_lowercase();
-            ["hour", "day", "week", "month", "quarter", "year"].contains(&unit.as_str()).then_some(time)?
-        }
-        _ => return None,
-    };
-    time.try_as_col().filter(|column| column.name == "event_time")?;
-    [HOUR_MS, HOUR_MS / 4].into_iter().find(|step_ms| has_offsets_of(&routine.zone, *step_ms))
-}
-
-/// Returns whether a zone's offsets from 1980 to 2040 are multiples of `step_ms`. It samples every 60 days.
-fn has_offsets_of(zone: &Zone, step_ms: i64) -> bool {
-    let mut times = (3_652..25_567_i64).step_by(60).map(|day| day * 24 * HOUR_MS * 1_000);
-    times.all(|micros| zone.to_local(micros).is_ok_and(|local| (local - micros) % (step_ms * 1_000) == 0))
 }
 
 impl SqlType {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `text = 'constant'`, `IS TRUE` | branches on an outcome that changes from row to row |
 //! | `date_trunc` to days, hours or minutes | divides by a variable, which takes longer than decoding the time |
+//! | a cast of a time to `date` | builds a calendar date for each row |
 //!
 //! They cannot be sent to another node, so they are substituted only when the aggregate starts.
 
@@ -11,7 +12,7 @@ use std::sync::Arc;
 
 use arrow::{
     array::{Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, StringViewArray, make_view},
-    datatypes::{DataType, Field, Schema, TimeUnit, TimestampMillisecondType},
+    datatypes::{DataType, Date32Type, Field, Schema, TimeUnit, TimestampMillisecondType},
 };
 use datafusion::{
     common::{
@@ -23,7 +24,7 @@ use datafusion::{
     logical_expr::{ColumnarValue, Operator, Volatility, create_udf},
     physical_expr::{
         PhysicalExpr, ScalarFunctionExpr,
-        expressions::{BinaryExpr, Literal},
+        expressions::{BinaryExpr, CastExpr, Literal},
     },
 };
 use galoo_storage::scan::bits_where;
@@ -63,9 +64,13 @@ pub(super) fn with_fast_forms(
 
 /// Returns the only operand of an expression that is not a constant, and a function of it that equals the expression.
 fn kernel(expr: &dyn PhysicalExpr, schema: &Schema) -> Option<(Arc<dyn PhysicalExpr>, Kernel)> {
+    let milliseconds = DataType::Timestamp(TimeUnit::Millisecond, None);
+    if let Some(cast) = expr.downcast_ref::<CastExpr>() {
+        let is_date = *cast.cast_type() == DataType::Date32 && cast.expr().data_type(schema).ok()? == milliseconds;
+        return is_date.then(|| (Arc::clone(cast.expr()), Box::new(dates) as Kernel));
+    }
     if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
         let ("date_trunc", [unit, time]) = (call.name(), call.args()) else { return None };
-        let milliseconds = DataType::Timestamp(TimeUnit::Millisecond, None);
         let kernel: Kernel = match unit.downcast_ref::<Literal>()?.value().try_as_str()?? {
             _ if time.data_type(schema).ok()? != milliseconds || *call.return_type() != milliseconds => return None,
             "day" => Box::new(truncated::<86_400_000>),
@@ -94,6 +99,12 @@ fn kernel(expr: &dyn PhysicalExpr, schema: &Schema) -> Option<(Arc<dyn PhysicalE
 fn truncated<const UNIT_MS: i64>(times: &ArrayRef) -> ArrayRef {
     let times = times.as_primitive::<TimestampMillisecondType>();
     Arc::new(times.unary::<_, TimestampMillisecondType>(|time| time.wrapping_sub(time.rem_euclid(UNIT_MS))))
+}
+
+fn dates(times: &ArrayRef) -> ArrayRef {
+    // A valid timestamp is less than 300,000 years from 1970.
+    let times = times.as_primitive::<TimestampMillisecondType>();
+    Arc::new(times.unary::<_, Date32Type>(|time| time.div_euclid(86_400_000) as i32))
 }
 
 fn is_true(values: &BooleanArray) -> BooleanArray {

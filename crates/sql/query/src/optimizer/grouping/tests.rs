@@ -9,7 +9,8 @@ use datafusion::{
 use super::*;
 use crate::{
     fixture::{Fixture, event},
-    optimizer::player_slices::tests::RefusingPool,
+    limits::Budget,
+    optimizer::{player_slices::tests::RefusingPool, substitutes::Substitutes},
 };
 
 /// Two segments and a chunk, with missing, long and repeated values.
@@ -25,7 +26,7 @@ fn world() -> Fixture {
                 }
             };
             let kind = ["buy", "login", "level_complete"][number as usize % 3];
-            event(&format!("p{}", number % 99), (part * 3_000 + number) * 61_001, kind, &properties)
+            event(&format!("p{}", number % 99), (part * 3_000 + number - 2_000) * 61_001, kind, &properties)
         });
         world.append(events.collect());
         if part < 2 {
@@ -53,7 +54,7 @@ async fn results_are_equal_with_enough_memory_without_it_and_with_unique_keys() 
     for (applies, sql) in [
         (true, "SELECT event_type, item, count(*), avg(gold), min(item) FROM events GROUP BY 1, 2"),
         (true, "SELECT gold, won, x, sum(gold), bool_or(event_type = 'buy') FROM events GROUP BY 1, 2, 3"),
-        (true, "SELECT event_time::date, count(DISTINCT player_id) FROM events WHERE gold > 3 GROUP BY 1"),
+        (true, "SELECT event_time::date, count(DISTINCT item) FROM events WHERE gold > 3 GROUP BY 1"),
         (true, "SELECT date_trunc('hour', event_time), event_type, count(gold) FROM events GROUP BY 1, 2"),
         (true, "SELECT date_trunc('day', event_time), max(date_trunc('minute', event_time)) FROM events GROUP BY 1"),
         (true, "SELECT seq, count(*), avg(gold), max(item), sum(x) FROM events GROUP BY 1"),
@@ -66,7 +67,8 @@ async fn results_are_equal_with_enough_memory_without_it_and_with_unique_keys() 
         let plain = async || session.create_physical_plan(&logical).await.expect("plans");
         let expected = sorted_rows(plain().await, TaskContext::from(&session)).await;
         for refusals in [0, usize::MAX] {
-            let plan = in_first_stages(plain().await).expect("rewrites");
+            let plan = Substitutes { budget: &Budget::default(), has_spare_cores: false }.apply(plain().await);
+            let plan = plan.expect("rewrites");
             let shown = displayable(plan.as_ref()).indent(false).to_string();
             assert_eq!(shown.contains(FirstStage::NAME), applies, "{sql}: {shown}");
 

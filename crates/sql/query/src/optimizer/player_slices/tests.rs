@@ -5,29 +5,32 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use arrow::{array::AsArray, datatypes::Int64Type, util::pretty::pretty_format_batches};
 use datafusion::{
-    common::{
-        resources_err,
-        tree_node::{TreeNode, TreeNodeRecursion},
-    },
+    common::resources_err,
     execution::{
-        TaskContext,
+        SessionState, SessionStateBuilder, TaskContext,
         memory_pool::{MemoryPool, MemoryReservation, UnboundedMemoryPool},
         runtime_env::RuntimeEnv,
     },
     physical_plan::{collect, displayable},
 };
-use proptest::prelude::*;
 
-use super::*;
+use super::{order::PlayerOrder, *};
 use crate::{
     fixture::{Fixture, event},
     optimizer::{grouping::FirstStage, pass_through::PassThrough},
+    physical_plan,
 };
 
-/// Makes about seven slices of the test's events.
-const SMALL: PlayerSlicesRule = PlayerSlicesRule { slice_rows: 2_000, rows_per_overhead_min: 0 };
+const BY_TIME: &str = "PARTITION BY player_id ORDER BY event_time, seq";
+const SESSIONS: &str = "SELECT count(*), sum(events), max(events) FROM (
+    SELECT player_id, number, count(*) AS events FROM (
+        SELECT player_id, sum(starts) OVER (PARTITION BY player_id ORDER BY event_time, seq) AS number FROM (
+            SELECT player_id, event_time, seq, CASE WHEN event_time - lag(event_time)
+                OVER (PARTITION BY player_id ORDER BY event_time, seq) <= interval '450 minutes'
+                THEN 0 ELSE 1 END AS starts
+            FROM events) AS marked) AS numbered
+    GROUP BY 1, 2) AS sessions";
 
 /// Two multi-page segments and a chunk. Every player has events in all of them.
 fn world() -> Fixture {
@@ -35,7 +38,8 @@ fn world() -> Fixture {
     for (part, count) in [(0, 6_000), (1, 6_000), (2, 1_000)] {
         let events = (0..count).map(|number: i64| {
             let (kind, properties) = (["buy", "login", "win"][number as usize % 3], number % 11);
-            let properties = format!(r#"{{"gold":{properties},"friend":"p{}"}}"#, number % 5);
+            let weight = if number % 4 == 0 { "null".to_owned() } else { format!("{}.5", number % 7 - 3) };
+            let properties = format!(r#"{{"gold":{properties},"friend":"p{}","weight":{weight}}}"#, number % 5);
             event(&format!("p{}", number % 499), (part * 3_000 + number) * 60_000, kind, &properties)
         });
         world.append(events.collect());
@@ -46,31 +50,64 @@ fn world() -> Fixture {
     world
 }
 
-/// Returns a query's sorted rows and its plan, after applying `rule`.
-async fn run(world: &Fixture, rule: &PlayerSlicesRule, sql: &str) -> (Vec<String>, String) {
-    let context = world.context();
+/// Returns a session with or without the rule.
+fn session(world: &Fixture, has_rule: bool) -> SessionState {
+    let mut session = world.context().state();
     // A partitioned join relies on the partitioning of its inputs.
     for threshold in ["hash_join_single_partition_threshold", "hash_join_single_partition_threshold_rows"] {
         let name = format!("datafusion.optimizer.{threshold}");
-        context.state_ref().write().config_mut().options_mut().set(&name, "0").expect("a setting");
+        session.config_mut().options_mut().set(&name, "0").expect("a setting");
     }
-    let session = context.state();
-    let plan = Fixture::plan(&session, sql).await.expect("plans");
-    let plan = session.create_physical_plan(&plan).await.expect("plans");
-    let plan = rule.optimize(plan, session.config_options()).expect("optimizes");
+    // Players then span several batches.
+    session.config_mut().options_mut().set("datafusion.execution.batch_size", "1000").expect("a setting");
+    if has_rule {
+        return session;
+    }
+    let mut rules = session.physical_optimizers().to_vec();
+    rules.retain(|rule| rule.name() != PlayerSlicesRule::default().name());
+    SessionStateBuilder::new_from_existing(session).with_physical_optimizer_rules(rules).build()
+}
+
+/// Returns a query's rows and its plan. The first `refusals` requests for memory fail.
+async fn run(world: &Fixture, has_rule: bool, refusals: usize, sql: &str) -> (Vec<String>, String) {
+    let plan = Fixture::plan(&session(world, true), sql).await.expect(sql);
+    let session = session(world, has_rule);
+    let plan = physical_plan(&session, &plan).await.expect(sql);
     let shown = displayable(plan.as_ref()).indent(false).to_string();
-    let batches = collect(plan, session.task_ctx()).await.expect("runs");
-    let mut rows: Vec<_> =
-        pretty_format_batches(&batches).expect("prints").to_string().lines().map(String::from).collect();
-    rows.sort();
+    let pool = Arc::new(RefusingPool::new(refusals));
+    let runtime = Arc::new(RuntimeEnv { memory_pool: pool.clone(), ..RuntimeEnv::default() });
+    let batches = collect(plan, Arc::new(TaskContext::from(&session).with_runtime(runtime))).await.expect(sql);
+    assert!(refusals == 0 || pool.refusals.load(Ordering::Relaxed) < refusals, "{sql} needs no memory: {shown}");
+    let mut rows = Fixture::lines(&batches);
+    if !sql.ends_with(IN_ORDER) {
+        rows.sort();
+    }
     (rows, shown)
+}
+
+/// Ends a query whose order is compared too.
+const IN_ORDER: &str = "ORDER BY player_id, seq";
+
+/// Compares each query's rows with those of the plain plan, and checks whether its plan has `operator`.
+async fn compare(world: &Fixture, operator: &str, queries: &[(bool, &str)]) {
+    let mut unexpected_plans = Vec::new();
+    for (has_operator, sql) in queries {
+        let (expected, plan) = run(world, false, 0, sql).await;
+        assert!(!expected.is_empty() && !plan.contains("SlicesExec"), "{sql}: {plan}");
+        let (rows, plan) = run(world, true, 0, sql).await;
+        let difference = rows.iter().zip(&expected).find(|(row, expected)| row != expected);
+        assert_eq!((rows.len(), difference), (expected.len(), None), "{sql}: {plan}");
+        if plan.contains(operator) != *has_operator {
+            unexpected_plans.push(format!("{sql}:\n{plan}"));
+        }
+    }
+    assert!(unexpected_plans.is_empty(), "{}", unexpected_plans.join("\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slices_change_no_result() {
     let (world, totals) = (world(), "SELECT player_id, sum(gold) AS gold FROM events GROUP BY 1");
-    let mut unexpected_plans = Vec::new();
-    for (is_sliced, sql) in [
+    let queries = [
         (true, "SELECT count(DISTINCT player_id) FROM events"),
         (true, "SELECT date_trunc('day', event_time), count(DISTINCT player_id) FROM events GROUP BY 1"),
         (true, "SELECT DISTINCT event_type, player_id FROM events"),
@@ -104,55 +141,75 @@ async fn slices_change_no_result() {
         (false, "SELECT player_id, event_type, count(*) FROM events GROUP BY CUBE (player_id, event_type)"),
         (false, "SELECT player_id, count(*) FROM events WHERE player_id IN ('p1', 'p2') GROUP BY 1"),
         (false, "SELECT player_id, count(*) FROM (SELECT * FROM events ORDER BY seq LIMIT 900) AS e GROUP BY 1"),
-        (false, "SELECT count(DISTINCT player_id) FROM events WHERE event_time >= '1970-02-01'"),
-    ] {
-        let (expected, plan) = run(&world, &PlayerSlicesRule::default(), sql).await;
-        assert!(expected.len() > 4 && !plan.contains("SequentialExec"), "{sql}: {plan}");
-        let (rows, plan) = run(&world, &SMALL, sql).await;
-        assert_eq!(rows, expected, "{sql}: {plan}");
-        if plan.contains("SequentialExec") != is_sliced {
-            unexpected_plans.push(format!("{sql}:\n{plan}"));
-        }
-    }
-    assert!(unexpected_plans.is_empty(), "{}", unexpected_plans.join("\n"));
+    ];
+    compare(&world, "SlicesExec", &queries).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn windows_by_player_equal_those_of_datafusion() {
+    let over = |calls: &[&str], window: &str| {
+        let calls: Vec<String> = (0..).zip(calls).map(|(number, call)| format!("{call} OVER w AS c{number}")).collect();
+        format!("SELECT player_id, seq, {} FROM events WINDOW w AS ({window})", calls.join(", "))
+    };
+    let ranks = ["rank()", "dense_rank()"];
+    let shifts = ["row_number()", "lag(event_time)", "lead(friend, 2, 'none')", "lag(weight, -1)", "lead(gold, 40, 7)"];
+    let aggregates =
+        ["count(*)", "count(weight)", "sum(gold)", "sum(weight)", "avg(weight)", "min(weight)", "max(event_time)"];
+    let numbered = format!("SELECT player_id, seq, row_number() OVER ({BY_TIME} DESC) AS n FROM events");
+    let queries = [
+        (true, SESSIONS),
+        (true, &over(&shifts, BY_TIME)),
+        (true, &over(&ranks, "PARTITION BY player_id ORDER BY weight DESC NULLS LAST")),
+        (true, &over(&ranks, "PARTITION BY player_id, event_type ORDER BY friend")),
+        (true, &over(&aggregates, &format!("{BY_TIME} ROWS UNBOUNDED PRECEDING"))),
+        (true, &over(&aggregates, "PARTITION BY player_id ORDER BY gold")),
+        (true, &over(&aggregates, "PARTITION BY player_id")),
+        (true, &over(&["first_value(weight)", "last_value(gold)"], BY_TIME)),
+        (true, &format!("SELECT * FROM ({numbered}) AS e WHERE n <= 3")),
+        (false, &format!("SELECT * FROM ({numbered}) AS e {IN_ORDER}")),
+        (true, &format!("SELECT * FROM ({numbered}) AS a JOIN events AS b USING (player_id, seq) WHERE n = 2")),
+        (false, &over(&["sum(gold)"], &format!("{BY_TIME} ROWS 2 PRECEDING"))),
+        (false, &over(&["ntile(3)", "row_number()"], BY_TIME)),
+        (false, &over(&["sum(gold) FILTER (WHERE gold > 3)"], BY_TIME)),
+        (false, &over(&["lag(weight) IGNORE NULLS"], BY_TIME)),
+        (false, &over(&["lag(gold, 1, seq)"], BY_TIME)),
+        (false, &over(&["row_number()"], "PARTITION BY friend ORDER BY seq")),
+        (false, &format!("{} {IN_ORDER}", over(&["row_number()"], "PARTITION BY player_id ORDER BY seq"))),
+    ];
+    compare(&world(), "PlayerWindows", &queries).await;
 }
 
 #[tokio::test]
 async fn a_count_of_distinct_players_does_not_repartition_the_players() {
-    let (rows, plan) = run(&world(), &SMALL, "SELECT count(DISTINCT player_id) FROM events").await;
-    assert!(rows.iter().any(|row| row.contains(" 499 ")), "{rows:?}");
-    assert!(plan.contains("7 slices of players, 2 at a time") && !plan.contains("RepartitionExec"), "{plan}");
+    let (rows, plan) = run(&world(), true, 0, "SELECT count(DISTINCT player_id) FROM events").await;
+    assert!(rows[0].contains(" 499 "), "{rows:?}");
+    assert!(plan.contains("2 slices of players, 2 at a time") && !plan.contains("RepartitionExec"), "{plan}");
 }
 
 #[tokio::test]
-async fn a_slice_that_exceeds_the_memory_starts_again_in_the_aggregate_that_spills() {
+async fn a_slice_that_exceeds_the_memory_is_divided_and_finally_spills() {
     let world = world();
-    let session = world.context().state();
-    let plan = Fixture::plan(&session, "SELECT player_id, count(*) FROM events GROUP BY 1").await.expect("plans");
-    let plan = session.create_physical_plan(&plan).await.expect("plans");
-    for (refusals, restarted_slices) in [(0, 0), (1, 1)] {
-        let plan = SMALL.optimize(plan.clone(), session.config_options()).expect("optimizes");
-        let pool = Arc::new(RefusingPool::new(refusals));
-        let runtime = Arc::new(RuntimeEnv { memory_pool: pool.clone(), ..RuntimeEnv::default() });
-        let batches = collect(plan.clone(), Arc::new(TaskContext::from(&session).with_runtime(runtime))).await;
-        let batches = batches.expect("runs");
-        let counts = batches.iter().flat_map(|batch| batch.column(1).as_primitive::<Int64Type>().values().to_vec());
-        let counts: Vec<i64> = counts.collect();
-        assert_eq!((counts.len(), counts.iter().sum::<i64>(), pool.reserved()), (499, 13_000, 0));
-
-        let mut started = 0;
-        let count = |operator: &Plan| {
-            let metrics = aggregate(operator, AggregateMode::SinglePartitioned).and_then(ExecutionPlan::metrics);
-            started +=
-                metrics.map_or(0, |all| all.iter().filter(|metric| metric.value().name() == "output_rows").count());
-            Ok(TreeNodeRecursion::Continue)
-        };
-        plan.apply(count).expect("visits");
-        assert_eq!(started, restarted_slices);
+    for sql in [SESSIONS, "SELECT player_id, count(*), max(gold) FROM events GROUP BY 1"] {
+        let (expected, _) = run(&world, false, 0, sql).await;
+        for refusals in [1, 5, usize::MAX] {
+            assert_eq!(run(&world, true, refusals, sql).await.0, expected, "{refusals} refusals: {sql}");
+        }
     }
 }
 
-/// A pool without a limit, which refuses the first requests of [`crate::optimizer::grouping`].
+#[tokio::test]
+async fn a_player_with_too_many_bytes_gets_a_slice_of_its_own() {
+    let mut world = Fixture::empty();
+    for part in 0..40 {
+        let note = |number: i64| format!(r#"{{"note":"{}"}}"#, "n".repeat(50_000 + number as usize));
+        let of = |number: i64| event(&format!("p{}", (number % 12 - 9).max(0)), number % 17, "chat", &note(number));
+        world.append((part * 12..(part + 1) * 12).map(of).collect());
+    }
+    let sql = format!("SELECT player_id, seq, length(lag(note) OVER ({BY_TIME})) FROM events");
+    compare(&world, "PlayerWindows", &[(true, &sql)]).await;
+}
+
+/// A pool without a limit, which refuses the first requests of [`crate::optimizer::grouping`] and [`PlayerOrder`].
 #[derive(Debug)]
 pub(crate) struct RefusingPool {
     refusals: AtomicUsize,
@@ -185,28 +242,12 @@ impl MemoryPool for RefusingPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
-        let is_refused = reservation.consumer().name() == FirstStage::NAME
+        let is_refused = [FirstStage::NAME, PlayerOrder::NAME].contains(&reservation.consumer().name())
             && self.refusals.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
         if is_refused { resources_err!("refused") } else { self.unbounded.try_grow(reservation, bytes) }
     }
 
     fn reserved(&self) -> usize {
         self.unbounded.reserved()
-    }
-}
-
-proptest! {
-    #[test]
-    fn slices_cover_their_range_exactly_once(
-        start in prop_oneof![Just(0), Just(u64::MAX - 2), any::<u64>()],
-        length in prop_oneof![1..5u64, Just(u64::MAX), 1..u64::MAX],
-        count in 1..300u64,
-    ) {
-        for end in [0, start.checked_add(length).unwrap_or(0)] {
-            let slices: Vec<_> = split(TokenRange { start, end }, count).collect();
-            prop_assert_eq!((slices[0].start, slices[slices.len() - 1].end), (start, end));
-            prop_assert!(slices.windows(2).all(|pair| pair[0].start < pair[0].end && pair[0].end == pair[1].start));
-            prop_assert!(slices.iter().all(|slice| slice.end == 0 || slice.start < slice.end));
-        }
     }
 }

@@ -216,3 +216,47 @@ async fn properties_that_a_query_does_not_name_change_no_result() {
         assert_eq!(node.schema().fields().len(), columns, "{sql}");
     }
 }
+
+#[tokio::test]
+async fn a_range_of_ingest_times_reads_only_its_segments() {
+    let mut world = Fixture::empty();
+    // Each command takes a millisecond, so the parts arrive at 1, 3, 5 and 7 ms.
+    for part in 0..4 {
+        world.append((0..100).map(|number| event(&format!("p{number}"), number, "login", "")).collect());
+        if part < 3 {
+            world.build();
+        }
+    }
+    let pages = async |condition: &str| -> u64 {
+        let plan = world.ordered(&format!("EXPLAIN ANALYZE SELECT max(player_id) FROM events WHERE {condition}")).await;
+        let plan = plan.concat();
+        let count = plan.split([' ', ',', '[', ']']).find_map(|word| word.strip_prefix("pages="));
+        count.map_or(0, |count| count.parse().expect("a number"))
+    };
+    let segment_pages = pages("true").await / 3;
+    assert!(segment_pages > 0);
+    for (condition, events, segments) in [
+        ("ingest_time > '1970-01-01T00:00:00.005Z'", 100, 0),
+        ("ingest_time >= '1970-01-01T00:00:00.005Z'", 200, 1),
+        ("ingest_time BETWEEN '1970-01-01T00:00:00.003Z' AND '1970-01-01T00:00:00.004Z'", 100, 1),
+        ("ingest_time < '1970-01-01T00:00:00.003Z' OR seq = 400", 101, 3),
+    ] {
+        let rows = world.ordered(&format!("SELECT player_id FROM events WHERE {condition}")).await;
+        assert_eq!((rows.len(), pages(condition).await), (events, segments * segment_pages), "{condition}");
+    }
+}
+
+#[tokio::test]
+async fn a_difference_of_times_compares_with_an_interval_by_its_length() {
+    let world = Fixture::new();
+    let difference = "(event_time - date_trunc('hour', event_time + interval '30 minutes'))";
+    for interval in ["61 seconds", "-25 minutes 20 seconds", "1 day -1430 minutes", "60.9999 seconds", "1 month", "0"] {
+        for (operator, mirrored) in [("<", ">"), ("<=", ">="), ("=", "="), ("<>", "<>"), (">", "<")] {
+            let rows = async |condition: String| world.rows(&format!("SELECT seq FROM events WHERE {condition}")).await;
+            let seconds = format!("extract(epoch FROM interval '{interval}')");
+            let expected = rows(format!("extract(epoch FROM {difference}) {operator} {seconds}")).await;
+            assert_eq!(rows(format!("{difference} {operator} interval '{interval}'")).await, expected, "{interval}");
+            assert_eq!(rows(format!("'{interval}' {mirrored} {difference}")).await, expected, "{interval}");
+        }
+    }
+}

@@ -21,6 +21,7 @@ mod plan;
 mod sketches;
 #[cfg(test)]
 mod tests;
+mod time_steps;
 
 use std::{borrow::Cow, cmp::Reverse, ops::Range, sync::Arc};
 
@@ -49,9 +50,8 @@ use galoo_storage::rollup::{
 
 use self::plan::{BUCKET, column, group_name, part_name, parts};
 use super::analyze::{ExprAnalyzer, GroupExpr, unaliased};
-use crate::{EventsTable, dialect::time_bucket, external, optimizer::pushdown, semantics::instants};
+use crate::{EventsTable, external, optimizer::pushdown, tables::scan};
 
-const DAY_MS: i64 = 86_400_000;
 /// When sketches are merged, the events at the edges of the time range must be folded into them. A tier with at least
 /// this many edge events is not used.
 const SKETCHED_EVENTS_MAX: u64 = 1 << 20;
@@ -133,7 +133,7 @@ fn rewrite_aggregate(aggregate: &AggregatePlan, settings: &QuerySettings) -> Res
         Err(reason) => {
             // The scan shows the reason in EXPLAIN, and the reason stops later passes from matching again.
             let annotated = events.with_no_rollup_reason(&reason);
-            Ok(Some(annotated.substitute_in(LogicalPlan::Aggregate(aggregate.clone()))?.data))
+            Ok(Some(scan::substitute(Arc::new(annotated), LogicalPlan::Aggregate(aggregate.clone()))?.data))
         }
     }
 }
@@ -279,15 +279,7 @@ impl<'a> AggregateQuery<'a> {
                 Ok(GroupExpr::Group(group)) => GroupKey::Group(Group::parse("", &group).map_err(text)?),
                 // A key such as the month is constant within each day, so buckets that divide a day can be merged into
                 // it.
-                Err(reason) => match time_bucket::of_days(unaliased(expr)) {
-                    Some(Expr::Column(time)) if time.name == "event_time" => {
-                        GroupKey::Times { step_ms: DAY_MS, is_bucket: false }
-                    }
-                    _ => match instants::local_step_ms(unaliased(expr)) {
-                        Some(step_ms) => GroupKey::Times { step_ms, is_bucket: false },
-                        None => return Err(text(reason)),
-                    },
-                },
+                Err(reason) => time_steps::key(unaliased(expr)).ok_or_else(|| text(reason))?,
             });
         }
 

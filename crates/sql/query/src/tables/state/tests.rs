@@ -1,16 +1,16 @@
 //! Tests of the columns and rows of `players` and of the tables of entities.
 
-use arrow::datatypes::DataType;
+use arrow::{array::AsArray, datatypes::DataType};
 use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan};
 use galoo_proto::{
     TokenRange,
     command::{MutatePlayer, command::Body},
     limits::{LISTED_CELLS_MAX, MUTATIONS_MAX},
-    value::{EntityKind, Mutation, Value, mutation::Change, value::Kind},
+    value::{EntityKind, Mutation, Value, ValueKind, mutation::Change, value::Kind},
 };
-use galoo_storage::shard::FORMAT_VERSION;
+use galoo_storage::{shard::FORMAT_VERSION, view::ValueBuilder};
 
-use super::{StateTable, kind_text};
+use super::StateTable;
 use crate::{fixture::Fixture, omissions::Omissions, views};
 
 fn game() -> Fixture {
@@ -59,7 +59,10 @@ fn a_bytes_value_of_one_mebibyte_is_formatted_as_hex() {
     const REPEATS: usize = (1 << 20) / 4;
     let value = Kind::Bytes([0x00_u8, 0x0f, 0xa0, 0xff].repeat(REPEATS).into_iter().collect());
 
-    let text = kind_text(&value).expect("not null");
+    let mut column = ValueBuilder::new(ValueKind::String, 1);
+    column.append(Some(&value));
+    let column = column.finish();
+    let text = column.as_string_view().value(0);
 
     // `assert_eq!` would print megabytes on failure.
     assert!(text == format!("\\x{}", "000fa0ff".repeat(REPEATS)));

@@ -30,7 +30,7 @@ pub(crate) fn checked_sum() -> Arc<AggregateUDF> {
     FUNCTION.clone()
 }
 
-fn overflow() -> DataFusionError {
+pub(crate) fn overflow() -> DataFusionError {
     raised(galoo_pgtypes::Error::out_of_range("bigint").with_hint("cast the argument of sum to numeric"))
 }
 

@@ -56,6 +56,44 @@ static WORLD: LazyLock<(Runtime, Fixture)> = LazyLock::new(|| {
     (runtime, world)
 });
 
+#[test]
+fn functions_of_a_day_or_an_hour_use_rollups() {
+    let (runtime, world) = &*WORLD;
+    for (key, aggregate, uses_rollup) in [
+        ("event_time::date", "sum(price)", true),
+        ("date(event_time)", "count(DISTINCT player_id)", true),
+        ("floor(extract(epoch FROM event_time) / 3600) * 3600", "count(DISTINCT player_id)", true),
+        ("floor(extract(epoch FROM event_time) / 604800) * 604800", "count(*)", true),
+        ("floor(extract(epoch FROM event_time) / 420)", "count(*)", true),
+        ("(event_time AT TIME ZONE 'Asia/Tokyo')::date", "count(*)", true),
+        ("date_trunc('day', event_time AT TIME ZONE 'Asia/Kolkata')", "count(*)", true),
+        ("to_char(event_time::date, 'Day') || extract(hour FROM event_time)", "count(*)", true),
+        ("extract(dow FROM event_time)", "count(DISTINCT player_id)", false),
+        ("floor(extract(epoch FROM event_time) / 7)", "count(*)", false),
+        ("round(extract(epoch FROM event_time) / 3600)", "count(*)", false),
+        ("(event_time + interval '7 seconds')::date", "count(*)", false),
+        ("event_time::date + seq", "count(*)", false),
+    ] {
+        let sql = format!("SELECT {key}, event_type, {aggregate} FROM events GROUP BY 1, 2");
+        let plan = runtime.block_on(world.ordered(&format!("EXPLAIN {sql}"))).concat();
+        assert_eq!(plan.contains("TableExec: rollup"), uses_rollup, "{sql}: {plan}");
+        assert_eq!(runtime.block_on(world.rows(&sql)), runtime.block_on(world.raw(&sql)), "{sql}");
+    }
+}
+
+#[test]
+fn a_rollup_by_player_reads_only_the_named_players() {
+    let (runtime, world) = &*WORLD;
+    for players in ["'p3'", "'p0', 'p10', 'p0', 'absent'"] {
+        let sql = |id: &str| format!("SELECT * FROM r5 WHERE {id} IN ({players}) AND t >= '1970-01-04'");
+        let plan = runtime.block_on(world.ordered(&format!("EXPLAIN {}", sql("player_id")))).concat();
+        assert!(plan.contains("named players"), "{plan}");
+        let expected = runtime.block_on(world.rows(&sql("lower(player_id)")));
+        assert!(expected.len() > 9);
+        assert_eq!(runtime.block_on(world.rows(&sql("player_id"))), expected);
+    }
+}
+
 const GROUPS: [&str; 9] = [
     "event_type",
     "item",
