@@ -19,7 +19,7 @@ use datafusion::{
 };
 use datafusion_distributed::{NetworkCoalesceExec, Worker, grpc::BoxCloneSyncChannel};
 use futures::TryStreamExt;
-use galoo_proto::{Keyspace, NodeId, RollupId};
+use galoo_proto::{Keyspace, NodeId, RollupId, ShardId};
 use galoo_storage::{
     rollup::read::remote::fold_for_peer,
     scan::Step,
