@@ -74,3 +74,6 @@ with psycopg.connect(host="127.0.0.1", port=port, dbname="g", user="galoo", auto
         files = Path(copies, f"query_{number}").glob("date=*/*")
         found = [(file.parent.name[5:], json.loads(line)["n"]) for file in files for line in file.read_text().splitlines()]
         assert expected and sorted(found) == expected, query
+
+    galoo.execute("""COPY (SELECT * FROM (VALUES (1, ''), (2, NULL), (3, 'a,"b"')) v (n, s)) TO 'texts' (FORMAT csv)""")
+    assert Path(copies, "texts/part-0.csv").read_text() == 'n,s\n1,""\n2,\n3,"a,""b"""\n'

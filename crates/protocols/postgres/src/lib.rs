@@ -34,10 +34,8 @@
 //! | `text` | fast text encoding of the most common types |
 //! | `values` | text and binary encoding of every type |
 //! | `numeric` | binary encoding of the `numeric` type |
-//! | `copy` | encoding of `COPY ... TO STDOUT` |
 
 mod connection;
-mod copy;
 mod extended;
 mod link;
 mod login;

@@ -22,14 +22,20 @@ use datafusion::{
 };
 use futures::StreamExt;
 use galoo_pgtypes::{Zone, sqlstate};
-use galoo_sql::{Columns, SqlError, copy::Copy, parse::Parsed};
+use galoo_sql::{
+    Columns, SqlError,
+    copy::{
+        Copy,
+        encoder::{CopyEncoder, value_formats},
+    },
+    parse::Parsed,
+};
 use pgwire::api::{
     Type,
     results::{FieldFormat, FieldInfo},
 };
 
 use super::{
-    copy::{CopyEncoder, value_formats},
     link::{ConnectionReader, ConnectionWriter, Failure},
     text,
     values::{NULL, ValueEncoder},

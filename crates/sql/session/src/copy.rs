@@ -1,6 +1,7 @@
-//! The options of `COPY ... TO STDOUT`, whose rows the protocol encodes, and of `COPY ... FROM STDIN`, which is in
+//! The options of `COPY ... TO STDOUT`, whose rows the [`encoder`] writes, and of `COPY ... FROM STDIN`, which is in
 //! [`crate::write`]. [`export`] writes files.
 
+pub mod encoder;
 pub mod export;
 
 /// The output options of `COPY ... TO STDOUT`.

@@ -57,3 +57,12 @@ SELECT n, coalesce((SELECT score FROM events WHERE n < e.n AND score IS NOT NULL
     (SELECT score FROM events WHERE n > e.n AND score IS NOT NULL ORDER BY n LIMIT 1),
     (SELECT score FROM events WHERE n > e.n AND score IS NOT NULL ORDER BY n OFFSET e.n % 3 LIMIT 1)
 FROM events e ORDER BY n;
+
+-- case: null-offsets
+SELECT n, lag(n, NULL) OVER w, lead(n, NULL::int, 7) OVER w, lag(n, nullif(1, 1)) OVER w, lag(n, 1 + 1) OVER w
+FROM events WINDOW w AS (PARTITION BY player_id ORDER BY n) ORDER BY n;
+
+-- case: both-zeros-are-peers
+SELECT n, rank() OVER (PARTITION BY player_id ORDER BY zero), count(*) OVER (PARTITION BY zero),
+    sum(n) OVER (ORDER BY zero::real), row_number() OVER (ORDER BY zero, n)
+FROM (SELECT n, player_id, (n % 3 - 1)::float8 * 0 AS zero FROM events) AS e ORDER BY n;

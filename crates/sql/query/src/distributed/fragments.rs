@@ -23,6 +23,7 @@ use datafusion::{
         joins::HashJoinExec,
         limit::LocalLimitExec,
         projection::ProjectionExec,
+        recursive_query::RecursiveQueryExec,
         repartition::RepartitionExec,
         sorts::{sort::SortExec, sort_preserving_merge::SortPreservingMergeExec},
     },
@@ -124,6 +125,11 @@ impl Planner<'_> {
                 return Ok(collected);
             }
             return Ok(Arc::new(RepartitionExec::try_new(collected, partitioning.clone())?.with_preserve_order()));
+        }
+        // A fragment can be executed only once, so the recursive term reads remote shards directly.
+        if let Some(recursion) = plan.downcast_ref::<RecursiveQueryExec>() {
+            let first = self.place(recursion.static_term(), false)?;
+            return with_children(plan, vec![first, recursion.recursive_term().clone()]);
         }
         let redistributes =
             plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>() || plan.is::<SortPreservingMergeExec>();

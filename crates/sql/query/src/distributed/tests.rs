@@ -317,6 +317,9 @@ async fn assert_same_results(TwoNodeFixture { local, distributed, engines: _engi
         "SELECT event_type, count(*) FROM events GROUP BY ROLLUP (event_type)",
         "SELECT count(*) FROM events WHERE properties ->> 'item' = 'axe'",
         "SELECT sum(gold) FROM players",
+        "WITH RECURSIVE r (n, c) AS (SELECT 1::bigint, count(*) FROM events UNION ALL SELECT n + 1, e.c FROM r \
+         JOIN (SELECT player_id, count(*) AS c FROM events GROUP BY 1) AS e ON player_id = 'q' || n WHERE n < 6) \
+         SELECT * FROM r",
         "SELECT player_id, value FROM state",
         "SELECT upper(item), length(player_id) FROM events WHERE event_time >= '1970-01-01 05:00:00' AND item IS NOT NULL",
     ] {

@@ -18,14 +18,15 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use bytes::{Bytes, BytesMut};
 use chrono::{DateTime, SecondsFormat};
 use datafusion::{
     arrow::{
         array::{Array, ArrayRef, RecordBatch},
         compute::partition,
-        csv,
         datatypes::{DataType, Field, FieldRef, Schema, SchemaRef},
         json,
+        util::display::{ArrayFormatter, FormatOptions},
     },
     execution::SendableRecordBatchStream,
     parquet::{
@@ -46,6 +47,7 @@ use object_store::{ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path}
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
+use super::{Copy, encoder::CopyEncoder};
 use crate::{
     Shared, SqlError,
     columns::{Columns, conform, portable_type, zoned_type},
@@ -374,6 +376,31 @@ fn check_file_count(count: usize) -> Result<(), SqlError> {
     if count > FILES_MAX { Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message())) } else { Ok(()) }
 }
 
+/// Encodes rows as CSV. Arrow's writer would make an empty text and a null alike.
+fn csv_lines(batch: &RecordBatch, has_header: bool) -> Result<Bytes, SqlError> {
+    let format = super::Format::Csv;
+    let encoder = CopyEncoder::new(Copy { format, has_header, delimiter: ',', null: String::new(), quote: '"' });
+    let mut lines = BytesMut::new();
+    encoder.begin(batch.schema_ref().fields().iter().map(|field| field.name().as_str()), &mut lines);
+
+    let options = FormatOptions::default();
+    let mut columns = Vec::new();
+    for column in batch.columns() {
+        columns.push((ArrayFormatter::try_new(column.as_ref(), &options)?, column.logical_nulls(), String::new()));
+    }
+    for row in 0..batch.num_rows() {
+        for (formatter, _, text) in &mut columns {
+            text.clear();
+            formatter.value(row).write(text)?;
+        }
+        let cells = columns
+            .iter()
+            .map(|(_, nulls, text)| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then_some(text.as_bytes()));
+        encoder.line(cells, &mut lines);
+    }
+    Ok(lines.freeze())
+}
+
 /// The file of the latest rows.
 struct OpenFile {
     name: String,
@@ -415,9 +442,8 @@ impl File {
                 }
             }
             Self::Csv { out, has_header } => {
-                let mut text = Vec::new();
-                csv::WriterBuilder::new().with_header(std::mem::take(has_header)).build(&mut text).write(batch)?;
-                out.put(text.into()).await.map_err(failed)?;
+                let lines = csv_lines(batch, std::mem::take(has_header))?;
+                out.put(lines).await.map_err(failed)?;
             }
             Self::Ndjson(out) => {
                 let mut lines = json::LineDelimitedWriter::new(Vec::new());

@@ -4,6 +4,7 @@
 //! it.
 
 use datafusion::{
+    common::ScalarValue,
     error::Result,
     logical_expr::{
         Expr, SortExpr, WindowFunctionDefinition,
@@ -18,7 +19,7 @@ use galoo_pgtypes::{Type, arrow::Operation, sqlstate};
 use super::{
     Typer,
     aggregates::{distinct_key, sliding},
-    compare::needs_key,
+    compare::{needs_key, without_negative_zero},
     failure,
     overloads::{exactly, fields_of, inherited, no_function, unsupported},
     shift,
@@ -146,10 +147,11 @@ impl Typer<'_> {
         let mut args = self.expressions(&call.params.args, scope)?;
         let partitions = self.expressions(&call.params.partition_by, scope)?.into_iter();
         let frame_key = |key: &SortExpr| {
-            Ok(key.with_expr(self.frame_key(self.expression(&key.expr, scope)?, &call.params.window_frame)?.expr))
+            let typed = self.frame_key(self.expression(&key.expr, scope)?, &call.params.window_frame)?;
+            Ok(key.with_expr(without_negative_zero(typed)))
         };
         let params = WindowFunctionParams {
-            partition_by: partitions.map(|key| Ok(self.sort_key(key)?.expr)).collect::<Result<_>>()?,
+            partition_by: partitions.map(|key| self.sort_key(key).map(without_negative_zero)).collect::<Result<_>>()?,
             order_by: call.params.order_by.iter().map(frame_key).collect::<Result<_>>()?,
             filter: self.filter(call.params.filter.as_deref(), scope)?,
             ..call.params.clone()
@@ -179,7 +181,9 @@ impl Typer<'_> {
         let fields = fields_with_udf(&fields_of(&args), function.as_ref()).map_err(|_| no_function(name, &args))?;
         let ty = inherited(name, &args, function.field(WindowUDFFieldArgs::new(&fields, name))?.data_type());
         let ignores_nulls = params.null_treatment == Some(NullTreatment::IgnoreNulls);
+        let may_be_null = |offset: &Typed| offset.expr.as_literal().is_none_or(ScalarValue::is_null);
         let is_beyond_builtin = args.iter().skip(1).any(|arg| !arg.is_constant())
+            || args.get(1).is_some_and(may_be_null)
             || (ignores_nulls && args.get(1).is_some_and(|offset| offset.expr != lit(1_i64)));
         let fun = if matches!(name, "lag" | "lead") && is_beyond_builtin {
             WindowFunctionDefinition::WindowUDF(shift::function(name == "lead"))

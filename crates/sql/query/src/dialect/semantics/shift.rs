@@ -1,6 +1,8 @@
-//! `lag` and `lead` with an offset or a default that differs between rows, or with `IGNORE NULLS` and an offset.
+//! `lag` and `lead` with an offset that may be null, with an offset or a default that differs between rows, or with
+//! `IGNORE NULLS` and an offset.
 //!
-//! DataFusion accepts only constants, and loses count of the nulls if it looks more than one value ahead.
+//! DataFusion accepts only constants, takes a null offset for 1, and loses count of the nulls if it looks more than one
+//! value ahead.
 
 use std::sync::Arc;
 

@@ -1,10 +1,11 @@
 //! Encodes `COPY ... TO STDOUT` in the text, CSV and binary formats (PostgreSQL documentation, COPY).
 //!
 //! psql's `\copy` and the bulk readers of drivers use it. Values are first encoded as for a `DataRow`, and this module
-//! reformats them.
+//! reformats them. It also writes the lines of exported CSV files.
 
 use bytes::{BufMut, BytesMut};
-use galoo_sql::copy::{Copy, Format};
+
+use super::{Copy, Format};
 
 /// The header of the binary format: the signature, no flags and no header extension.
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -14,19 +15,20 @@ const ESCAPES: [(char, char); 7] =
     [('\\', '\\'), ('\n', 'n'), ('\r', 'r'), ('\t', 't'), ('\u{8}', 'b'), ('\u{b}', 'v'), ('\u{c}', 'f')];
 
 /// Returns the format codes in which a `COPY` needs its values: 0 is text, 1 is binary.
-pub(super) fn value_formats(copy: &Copy) -> &'static [i16] {
+pub fn value_formats(copy: &Copy) -> &'static [i16] {
     if copy.format == Format::Binary { &[1] } else { &[0] }
 }
 
 /// Encodes rows with the options of one `COPY` statement.
-pub(super) struct CopyEncoder {
+pub struct CopyEncoder {
     copy: Copy,
     /// Whether each byte can start a character that needs quotes or an escape.
     special: [bool; 256],
 }
 
 impl CopyEncoder {
-    pub(super) fn new(copy: Copy) -> Self {
+    /// Creates an encoder.
+    pub fn new(copy: Copy) -> Self {
         let own = match copy.format {
             Format::Csv => vec![copy.quote, '\n', '\r'],
             _ => ESCAPES.iter().map(|(escaped, _)| *escaped).collect(),
@@ -39,17 +41,17 @@ impl CopyEncoder {
     }
 
     /// Whether the format is binary, in which case the header is sent in the same message as the first row.
-    pub(super) fn is_binary(&self) -> bool {
+    pub fn is_binary(&self) -> bool {
         self.copy.format == Format::Binary
     }
 
     /// Returns the format codes in which the values must be encoded, in the form that `Bind` uses.
-    pub(super) fn value_formats(&self) -> &'static [i16] {
+    pub fn value_formats(&self) -> &'static [i16] {
         value_formats(&self.copy)
     }
 
     /// Writes the binary header, or the line of column names if `HEADER` is set.
-    pub(super) fn begin<'a>(&self, names: impl Iterator<Item = &'a str>, out: &mut BytesMut) {
+    pub fn begin<'a>(&self, names: impl Iterator<Item = &'a str>, out: &mut BytesMut) {
         match self.copy.format {
             Format::Binary => out.put_slice(SIGNATURE),
             _ if self.copy.has_header => self.line(names.map(|name| Some(name.as_bytes())), out),
@@ -58,7 +60,7 @@ impl CopyEncoder {
     }
 
     /// Writes one row. `values` holds length-prefixed values, as in a `DataRow`.
-    pub(super) fn row(&self, columns: usize, mut values: &[u8], out: &mut BytesMut) {
+    pub fn row(&self, columns: usize, mut values: &[u8], out: &mut BytesMut) {
         if self.copy.format == Format::Binary {
             out.put_u16(u16::try_from(columns).unwrap_or(u16::MAX));
             out.put_slice(values);
@@ -79,13 +81,14 @@ impl CopyEncoder {
     }
 
     /// Writes the trailer, which only the binary format has.
-    pub(super) fn end(&self, out: &mut BytesMut) {
+    pub fn end(&self, out: &mut BytesMut) {
         if self.copy.format == Format::Binary {
             out.put_i16(-1);
         }
     }
 
-    fn line<'a>(&self, cells: impl Iterator<Item = Option<&'a [u8]>>, out: &mut BytesMut) {
+    /// Writes one line of text or CSV.
+    pub(super) fn line<'a>(&self, cells: impl Iterator<Item = Option<&'a [u8]>>, out: &mut BytesMut) {
         let mut utf8 = [0; 4];
         let delimiter = self.copy.delimiter.encode_utf8(&mut utf8).as_bytes();
         for (index, cell) in cells.enumerate() {
@@ -148,7 +151,7 @@ impl CopyEncoder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use galoo_sql::parse::{self, Kind};
+    use crate::parse::{self, Kind};
 
     fn options_of(sql: &str) -> Copy {
         let Kind::Query(query) = parse::statement(sql).unwrap().kind else { panic!("{sql}") };
