@@ -19,6 +19,9 @@ QUERIES = [
     "SELECT player_id, event_type, count(*) OVER (PARTITION BY player_id, event_type) FROM events WHERE level > 1",
     "SELECT player_id, count(*), count(DISTINCT platform), max(level) FROM events GROUP BY 1",
     "SELECT event_time::date, count(DISTINCT player_id) FROM events GROUP BY 1",
+    """WITH RECURSIVE r (n, events) AS (SELECT 1::bigint, count(*) FROM events UNION ALL SELECT n + 1, own FROM r
+        JOIN (SELECT player_id, count(*) AS own FROM events GROUP BY 1) AS e ON player_id = 'p' || n WHERE n < 4)
+        SELECT * FROM r""",
     "SELECT player_id, tier FROM players",
     "SELECT tier, count(*) FROM players GROUP BY 1",
     "SELECT tier, count(*) FROM events JOIN players USING (player_id) GROUP BY 1",

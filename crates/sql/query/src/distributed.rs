@@ -241,7 +241,8 @@ pub(crate) fn parts(shards: &Shards) -> Option<Vec<Arc<[View]>>> {
 fn split(event: ScaleUpLeafNodeEvent<'_>) -> Option<Result<ScaleUpLeafNodeEventResponse>> {
     let table = event.plan.downcast_ref::<TableExec>()?;
     let shards = table.shards()?;
-    let parts = parts(shards)?;
+    // A scan outside every fragment, as in a recursive term, reads the remote shards from this node.
+    let parts = parts(shards).filter(|_| event.task_count > 1)?;
     if parts.len() != event.task_count {
         // Without a split, every task would read all shards.
         let message = format!("expected one task for each of {} nodes, found {} tasks", parts.len(), event.task_count);

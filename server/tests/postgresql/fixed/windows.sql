@@ -59,7 +59,7 @@ SELECT n, coalesce((SELECT score FROM events WHERE n < e.n AND score IS NOT NULL
 FROM events e ORDER BY n;
 
 -- case: null-offsets
-SELECT n, lag(n, NULL) OVER w, lead(n, NULL::int, 7) OVER w, lag(n, nullif(1, 1)) OVER w, lag(n, 1 + 1) OVER w
+SELECT n, lag(n, NULL) OVER w, lead(n, NULL::int, 7) OVER w, lag(n, nullif(1, 1), 7) OVER w, lag(n, 1 + 1) OVER w
 FROM events WINDOW w AS (PARTITION BY player_id ORDER BY n) ORDER BY n;
 
 -- case: both-zeros-are-peers

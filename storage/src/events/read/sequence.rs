@@ -14,7 +14,7 @@ use crate::{
     engine::Direction,
     erasure::Erasures,
     scan::{
-        Column, EventFilter,
+        Column, EventFilter, ReadKind,
         sorted::{EventColumns, SortedEvents},
     },
     segment::{SegmentFile, SegmentScan},
@@ -142,7 +142,9 @@ impl Events {
     fn read_segment(&mut self, source: &Source, segment: &record::Segment, filter: &Arc<EventFilter>) -> Result<()> {
         let here = *filter.seqs.start()..filter.seqs.end() + 1;
         let filter = self.view.narrowed(source, filter);
-        if !source.may_match(&filter) {
+        let may_match = source.may_match(&filter);
+        self.view.count(if may_match { ReadKind::Segment } else { ReadKind::SegmentPruned }, 1);
+        if !may_match {
             self.open(here, Arc::new(SortedEvents::new(self.columns.clone(), filter, Vec::new())), None, None);
             return Ok(());
         }
