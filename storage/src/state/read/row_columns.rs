@@ -43,8 +43,9 @@ pub enum RowColumn {
 }
 
 impl View {
-    /// Returns the rows with `ids` that have a live cell, in some of the [`ROW_SECTIONS`]. `schema` must have the types
-    /// of `columns`.
+    /// Returns the rows with `ids` that have a live cell, in some of the [`ROW_SECTIONS`].
+    ///
+    /// `schema` must have the columns' types.
     pub fn row_columns(&self, ids: &Ids, columns: &[RowColumn], schema: &SchemaRef, sections: Range<u32>) -> Batches {
         let cache = self.reader.cached_columns(self.keyspace).filter(|_| columns.len() <= CACHED_COLUMNS_MAX);
         let table = cache.and_then(|cache| cache.table(Grid::of(self.range()), ids, columns));

@@ -41,9 +41,12 @@ pub(super) fn partition(
         parts.extend((start < end).then(|| (view.clone(), start..end)));
     }
 
-    let (columns, batch_schema) = (columns.clone(), schema.clone());
+    let columns = columns.clone();
+    let batch_schema = schema.clone();
     let open = move |cancel_check: &CancelCheck| -> galoo_storage::Result<Batches> {
-        let (ids, columns, schema) = (ids.clone(), columns.clone(), batch_schema.clone());
+        let ids = ids.clone();
+        let columns = columns.clone();
+        let schema = batch_schema.clone();
         let cancel_check = cancel_check.clone();
         Ok(Box::new(parts.clone().into_iter().flat_map(move |(view, sections)| {
             view.with_cancel_check(cancel_check.clone()).row_columns(&ids, &columns, &schema, sections)
