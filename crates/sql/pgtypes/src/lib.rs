@@ -36,6 +36,7 @@ pub use crate::{
     catalog::{function_names, overloads},
     error::{Error, Result},
     function::{Call, Function, Kernel},
+    number::canonical_nan,
     value::{Interval, Type, VALUE_BYTES_MAX, Value},
     zone::Zone,
 };

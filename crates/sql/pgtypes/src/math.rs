@@ -6,7 +6,7 @@ use crate::{
     Call, Error, Function, Result,
     Type::{Array, Float8, Int4, Int8, Numeric},
     VALUE_BYTES_MAX, Value,
-    number::{decimal_of, float_of, narrow, round, without_exponent},
+    number::{canonical_nan, decimal_of, float_of, narrow, round, without_exponent},
     sqlstate,
 };
 
@@ -139,7 +139,7 @@ fn checked(args: &[f64], result: f64) -> Result<f64> {
     if result.is_infinite() && args.iter().all(|arg| arg.is_finite()) {
         return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: overflow"));
     }
-    Ok(result)
+    Ok(canonical_nan(result))
 }
 
 fn inexact<'a>(call: &Call<'a>, compute: impl Fn(&[f64]) -> Result<f64>) -> Result<Value<'a>> {

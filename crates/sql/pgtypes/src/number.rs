@@ -52,7 +52,13 @@ pub(crate) fn parse_float(text: &str, to: Type) -> Result<f64> {
             format!("\"{number:.200}\" is out of range for type {to}"),
         ));
     }
-    Ok(value)
+    Ok(canonical_nan(value))
+}
+
+/// Returns `value`, or the positive NaN for any NaN. Arrow orders floats by their bits, so the negative NaN that a
+/// processor computes would be less than every number, and differ from the constant.
+pub fn canonical_nan(value: f64) -> f64 {
+    if value.is_nan() { f64::NAN } else { value }
 }
 
 /// Parses a `numeric`. The result's scale is not negative.
@@ -148,7 +154,7 @@ pub(crate) fn narrow_float(value: f64, to: Type) -> Result<f64> {
     if narrow == 0.0 && value != 0.0 {
         return Err(Error::new(sqlstate::NUMERIC_VALUE_OUT_OF_RANGE, "value out of range: underflow"));
     }
-    Ok(narrow)
+    Ok(canonical_nan(narrow))
 }
 
 #[cfg(test)]

@@ -66,3 +66,10 @@ FROM events WINDOW w AS (PARTITION BY player_id ORDER BY n) ORDER BY n;
 SELECT n, rank() OVER (PARTITION BY player_id ORDER BY zero), count(*) OVER (PARTITION BY zero),
     sum(n) OVER (ORDER BY zero::real), row_number() OVER (ORDER BY zero, n)
 FROM (SELECT n, player_id, (n % 3 - 1)::float8 * 0 AS zero FROM events) AS e ORDER BY n;
+
+-- case: calls-that-become-equal
+SELECT n, lag(n, NULL) OVER w, lag(n, nullif(1, 1)) OVER w, lead(n, 2) OVER w, lead(n, 1 + 1) OVER w
+FROM events WINDOW w AS (PARTITION BY player_id ORDER BY n) ORDER BY n;
+SELECT n, sum(n * 4) OVER (ORDER BY n + 2), sum(n * (2 + 2)) OVER (ORDER BY n + (1 + 1)) FROM events ORDER BY n;
+SELECT (SELECT max(a + b) FROM (SELECT ntile(2) OVER (ORDER BY n) AS a, ntile(1 + 1) OVER (ORDER BY n) AS b
+    FROM events) AS e);

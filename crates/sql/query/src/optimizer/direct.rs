@@ -31,7 +31,7 @@ use arrow::{
 };
 use datafusion::{
     catalog::TableProvider,
-    common::{Column, ScalarValue},
+    common::{Column, ScalarValue, utils::normalize_float_zero},
     datasource::{provider_as_source, source_as_provider},
     error::Result,
     execution::SessionState,
@@ -244,7 +244,7 @@ fn read_first(
         LogicalPlan::Sort(Sort { expr, input, .. }) => {
             let Some(rows) = read_first(session, input, count, expr.first())? else { return Ok(None) };
             let keys = expr.iter().map(|key| SortColumn {
-                values: rows.column(position(input, &key.expr)).clone(),
+                values: normalize_float_zero(rows.column(position(input, &key.expr))),
                 options: Some(SortOptions { descending: !key.asc, nulls_first: key.nulls_first }),
             });
             take_record_batch(&rows, &lexsort_to_indices(&keys.collect::<Vec<_>>(), None)?)?

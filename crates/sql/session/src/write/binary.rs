@@ -86,8 +86,8 @@ fn fixed(data: &mut &[u8], kind: Type) -> Option<Value<'static>> {
         Type::Int2 => Value::Int(i16::from_be_bytes(take(data)?).into()),
         Type::Int4 => Value::Int(i32::from_be_bytes(take(data)?).into()),
         Type::Int8 => Value::Int(i64::from_be_bytes(take(data)?)),
-        Type::Float4 => Value::Float(f32::from_be_bytes(take(data)?).into()),
-        Type::Float8 => Value::Float(f64::from_be_bytes(take(data)?)),
+        Type::Float4 => Value::Float(galoo_pgtypes::canonical_nan(f32::from_be_bytes(take(data)?).into())),
+        Type::Float8 => Value::Float(galoo_pgtypes::canonical_nan(f64::from_be_bytes(take(data)?))),
         // The smallest value stands for -infinity, which Galoo lacks. Infinity overflows.
         Type::Date => {
             let days = Some(i32::from_be_bytes(take(data)?)).filter(|days| *days != i32::MIN)?;

@@ -70,8 +70,23 @@ fn skip_nulls(filter: &mut Option<Box<Expr>>, value: &Expr) {
 type Build<'a> = &'a dyn Fn(std::sync::Arc<datafusion::logical_expr::AggregateUDF>, Vec<Expr>) -> Expr;
 
 impl Typer<'_> {
+    /// Types the keys of an `ORDER BY`.
     pub(super) fn sort_keys(&self, keys: &[SortExpr], scope: &Scope) -> Result<Vec<SortExpr>> {
-        keys.iter().map(|key| Ok(key.with_expr(self.sort_key(self.expression(&key.expr, scope)?)?.expr))).collect()
+        let typed = |(index, key): (usize, &SortExpr)| {
+            // Rows that are equal in the last key may have any order, so it can stay a column that a scan knows.
+            let expr = if index + 1 == keys.len() {
+                self.sort_key(self.expression(&key.expr, scope)?)?.expr
+            } else {
+                self.peer_key(&key.expr, scope)?
+            };
+            Ok(key.with_expr(expr))
+        };
+        keys.iter().enumerate().map(typed).collect()
+    }
+
+    /// Types a sort key in which equal values are also identical, so that the next key decides between them.
+    pub(super) fn peer_key(&self, key: &Expr, scope: &Scope) -> Result<Expr> {
+        self.sort_key(self.expression(key, scope)?).map(without_negative_zero)
     }
 
     fn filter(&self, filter: Option<&Expr>, scope: &Scope) -> Result<Option<Box<Expr>>> {
@@ -145,13 +160,13 @@ impl Typer<'_> {
 
     pub(super) fn window(&self, call: &WindowFunction, scope: &Scope) -> Result<Typed> {
         let mut args = self.expressions(&call.params.args, scope)?;
-        let partitions = self.expressions(&call.params.partition_by, scope)?.into_iter();
+        let partitions = call.params.partition_by.iter();
         let frame_key = |key: &SortExpr| {
             let typed = self.frame_key(self.expression(&key.expr, scope)?, &call.params.window_frame)?;
             Ok(key.with_expr(without_negative_zero(typed)))
         };
         let params = WindowFunctionParams {
-            partition_by: partitions.map(|key| self.sort_key(key).map(without_negative_zero)).collect::<Result<_>>()?,
+            partition_by: partitions.map(|key| self.peer_key(key, scope)).collect::<Result<_>>()?,
             order_by: call.params.order_by.iter().map(frame_key).collect::<Result<_>>()?,
             filter: self.filter(call.params.filter.as_deref(), scope)?,
             ..call.params.clone()
@@ -235,7 +250,8 @@ impl Typer<'_> {
                 // DataFusion returns 0 for any single value. The second term is NaN unless that value is finite.
                 let value = self.convert(value.clone(), &SqlType::of(Type::Float8))?;
                 let spread = call(name, vec![value.clone()])?;
-                Ok(Typed::new(spread.expr + call("sum", vec![value])?.expr * lit(0.0_f64), spread.ty))
+                let zero = self.arithmetic("*", call("sum", vec![value])?, Typed::constant(0_i64))?;
+                self.arithmetic("+", spread, zero)
             }
             ("arbitrary", [_]) => call("any_value", args),
             ("count_if", [test]) => {

@@ -330,7 +330,10 @@ impl Typer<'_> {
 
     fn null_if(&self, value: Typed, other: Typed) -> Result<Typed> {
         let (pair, ty) = self.unify("NULLIF", vec![value, other])?;
-        if !needs_key(&ty) {
+        // DataFusion's function tells the two zeros apart. A `CASE` does not, but it evaluates the value twice.
+        let may_be_either_zero = ty.arrow.is_floating()
+            && matches!(&pair[..], [value, other] if other.expr.as_literal().is_none() && !value.expr.is_volatile());
+        if !needs_key(&ty) && !may_be_either_zero {
             let other_zero = pair.get(1).and_then(|other| opposite_zero(&other.expr));
             let mut call = self.builtin("nullif", pair)?;
             if let Some(zero) = other_zero {

@@ -7,7 +7,10 @@ mod sort_keys;
 use std::sync::Arc;
 
 use datafusion::{
-    common::tree_node::{Transformed, TreeNode},
+    common::{
+        cse::NormalizeEq,
+        tree_node::{Transformed, TreeNode},
+    },
     config::ConfigOptions,
     error::Result,
     logical_expr::{Expr, JoinType, LogicalPlan, utils::split_conjunction},
@@ -35,6 +38,7 @@ pub(crate) fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
         }
         rules.push(match rule.name() {
             "push_down_filter" => Arc::new(FilterPushdown(rule)),
+            "common_sub_expression_eliminate" => Arc::new(CommonExpressions(rule)),
             "simplify_expressions" => Arc::new(Simplifier(rule)),
             _ => rule,
         });
@@ -84,6 +88,40 @@ fn must_follow_aggregate(mut plan: &LogicalPlan) -> bool {
     let LogicalPlan::Aggregate(aggregate) = plan else { return false };
     let can_have_total = matches!(aggregate.group_expr.as_slice(), [] | [Expr::GroupingSet(_)]);
     conditions.iter().any(|condition| condition.is_volatile() || (can_have_total && !condition.any_column_refs()))
+}
+
+/// Wraps DataFusion's elimination of common subexpressions, which would move a repeated window call into a projection.
+///
+/// Calls that were written differently become equal when their constants are folded. Such a plan is left as it is.
+#[derive(Debug)]
+struct CommonExpressions(Arc<dyn OptimizerRule + Send + Sync>);
+
+impl OptimizerRule for CommonExpressions {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        if plan.exists(|node| Ok(repeats_window_call(node)))? {
+            Ok(Transformed::no(plan))
+        } else {
+            self.0.rewrite(plan, config)
+        }
+    }
+}
+
+fn repeats_window_call(mut plan: &LogicalPlan) -> bool {
+    // The rule treats adjacent windows as one.
+    let mut calls: Vec<Expr> = Vec::new();
+    while let LogicalPlan::Window(window) = plan {
+        calls.extend(window.window_expr.iter().map(|call| call.clone().unalias_nested().data));
+        plan = window.input.as_ref();
+    }
+    (0..calls.len()).any(|index| calls[..index].iter().any(|earlier| earlier.normalize_eq(&calls[index])))
 }
 
 /// Hides the order, the constants and the equal columns of the input of grouping sets. It must be the first rule.

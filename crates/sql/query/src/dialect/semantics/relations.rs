@@ -9,7 +9,7 @@ use datafusion::{
     error::Result,
     logical_expr::{
         Analyze, Distinct, DistinctOn, Explain, Expr, Filter, Join, Limit, LogicalPlan, LogicalPlanBuilder, Projection,
-        RecursiveQuery, Sort, SubqueryAlias, TableScan, Union, Unnest, Values, build_join_schema,
+        RecursiveQuery, Sort, SortExpr, SubqueryAlias, TableScan, Union, Unnest, Values, build_join_schema,
     },
 };
 use galoo_pgtypes::{Type, sqlstate};
@@ -180,8 +180,9 @@ impl Typer<'_> {
     fn distinct_on(&self, node: &DistinctOn) -> Result<Relation> {
         let input = self.relation(&node.input)?;
         let scope = input.scope();
-        let keys = self.expressions(&node.on_expr, &scope)?.into_iter().map(|key| Ok(self.sort_key(key)?.expr));
-        let order = node.sort_expr.as_ref().map(|keys| self.sort_keys(keys, &scope)).transpose()?;
+        let keys = node.on_expr.iter().map(|key| self.peer_key(key, &scope));
+        let sort_key = |key: &SortExpr| Ok(key.with_expr(self.peer_key(&key.expr, &scope)?));
+        let order = node.sort_expr.as_ref().map(|keys| keys.iter().map(sort_key).collect::<Result<_>>()).transpose()?;
         let values = self.resolve_expressions(&node.select_expr, &scope)?.into_iter().zip(node.schema.columns());
         let (exprs, types): (Vec<_>, Vec<_>) = values.map(|(value, name)| (named(value.expr, &name), value.ty)).unzip();
         let node = DistinctOn::try_new(keys.collect::<Result<_>>()?, exprs, order, Arc::new(input.plan))?;

@@ -16,7 +16,7 @@ use datafusion::{
     physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr},
 };
 
-use super::moving_sum::MovingSum;
+use super::{finite::checked_accumulator, moving_sum::MovingSum};
 
 /// The aggregates that DataFusion slides by subtracting floats, which leaves rounding errors and NaN behind.
 const INEXACT_PREFIXES: [&str; 5] = ["var", "stddev", "covar", "corr", "regr_"];
@@ -66,7 +66,7 @@ impl AggregateUDFImpl for Sliding {
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         if self.name() == "avg" && *args.return_type() == DataType::Float64 && !args.is_distinct {
-            return Ok(Box::new(MovingSum::average()));
+            return Ok(checked_accumulator(Box::new(MovingSum::average())));
         }
         let own = self.0.create_sliding_accumulator(args.clone())?;
         if own.supports_retract_batch() && !INEXACT_PREFIXES.iter().any(|prefix| self.name().starts_with(prefix)) {

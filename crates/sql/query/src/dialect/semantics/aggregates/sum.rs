@@ -21,12 +21,12 @@ use datafusion::{
 };
 use datafusion_functions_aggregate_common::aggregate::groups_accumulator::prim_op::PrimitiveGroupsAccumulator;
 
-use super::moving_sum::MovingSum;
+use super::{finite, moving_sum::MovingSum};
 use crate::semantics::raised;
 
 pub(crate) fn checked_sum() -> Arc<AggregateUDF> {
     static FUNCTION: LazyLock<Arc<AggregateUDF>> =
-        LazyLock::new(|| Arc::new(AggregateUDF::new_from_impl(CheckedSum(Sum::new()))));
+        LazyLock::new(|| finite::checked(Arc::new(AggregateUDF::new_from_impl(CheckedSum(Sum::new())))));
     FUNCTION.clone()
 }
 

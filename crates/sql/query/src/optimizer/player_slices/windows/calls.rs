@@ -5,7 +5,7 @@
 //! | `row_number`, `rank`, `dense_rank`, and `lag` and `lead` with constants | ignored |
 //! | `count`, and `sum`, `avg`, `min`, `max`, `first_value` and `last_value` of numbers | starts with the partition |
 
-use std::{cmp::Ordering, ops::Range, sync::Arc};
+use std::{cell::LazyCell, cmp::Ordering, ops::Range, sync::Arc};
 
 use arrow::{
     array::{ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, UInt32Array, UInt64Array},
@@ -25,7 +25,10 @@ use datafusion::{
 };
 
 use super::evaluate;
-use crate::{limits, semantics::aggregates::sum_overflow};
+use crate::{
+    limits,
+    semantics::aggregates::{finite::checked_results, sum_overflow},
+};
 
 /// A larger default of `lag` or `lead` is left to DataFusion's operator, whose guard counts the copies.
 const DEFAULT_BYTES_MAX: usize = 1 << 10;
@@ -240,7 +243,9 @@ impl Frames<'_> {
                 if matches!(aggregate, Aggregate::Average) {
                     sums.iter_mut().zip(&counts).for_each(|(sum, count)| *sum /= *count as f64);
                 }
-                return Ok(Arc::new(Float64Array::new(sums.into(), has_values(&counts))));
+                let sums: ArrayRef = Arc::new(Float64Array::new(sums.into(), has_values(&counts)));
+                let flags = LazyCell::new(|| self.fold(nulls, false, |found, row| found || !numbers[row].is_finite()));
+                return checked_results(sums, |row| flags[row]);
             }
             Aggregate::Extreme(wanted) if *values.data_type() == DataType::Float64 => {
                 self.best_rows::<Float64Type>(values, |value, best| value.total_cmp(&best) == wanted)?
