@@ -158,7 +158,9 @@ fn has_pending_moves(meta: &MetaState) -> bool {
 /// Balances the cluster while this node leads the meta group, until `stopped` becomes true.
 pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool>) {
     let mut watch = BalancerState::default();
+    // A poll can be stalled once, by a slow disk or a busy processor. The faster of the last two shows its real cost.
     let mut worked = Duration::ZERO;
+    let mut worked_before = Duration::ZERO;
     let mut paused = Duration::ZERO;
     let mut had_steps = false;
     while node.local.config().balance {
@@ -172,14 +174,14 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         }
         // The pause is taken in parts, so that a drain that starts during a long one does not wait for its end.
         paused += LOOK_EVERY;
-        if paused < pause(worked, had_steps || has_pending_moves(&node.local.meta())) {
+        if paused < pause(worked.min(worked_before), had_steps || has_pending_moves(&node.local.meta())) {
             continue;
         }
         paused = Duration::ZERO;
 
         let began = Instant::now();
         let Ok(mut status) = node.status.own_status().await else { continue };
-        worked = began.elapsed();
+        worked_before = std::mem::replace(&mut worked, began.elapsed());
         node.status.complete_status(&mut status).await;
         let began = Instant::now();
         let mut view = watch.view(&status, node.local.config().replace_after);
