@@ -221,6 +221,43 @@ fn a_read_touches_neither_segments_nor_older_files_nor_other_players() {
     assert_eq!(newest(&world.view(), 1_000).0, descending(0..500));
 }
 
+#[test]
+fn a_read_of_a_rare_type_does_not_pass_over_all_events_of_the_player() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut world = new_world(dir.path());
+    let add_round = |world: &mut World, from_ms: i64, count: i64| {
+        let mut events = busy(from_ms, count);
+        events.push(Event { event_type: "rare".to_owned(), ..events[0].clone() });
+        world.apply(append(None, events));
+    };
+    for round in 0..3 {
+        add_round(&mut world, round * 20_000, 20_000);
+        world.seal();
+        sort(&world);
+        world.build();
+    }
+    // These stay in a row file and in the open chunk.
+    add_round(&mut world, 60_000, 2_000);
+    sort(&world);
+    add_round(&mut world, 62_000, 10);
+
+    let read = |event_type: &str, direction, limit| {
+        let reads = Arc::new(ReadStats::default());
+        let filter = EventFilter { event_types: Some(vec![event_type.to_owned()]), ..EventFilter::player("hero") };
+        let page =
+            world.view().counting(reads.clone()).player_page(&filter, &Column::event(None), direction, None, limit);
+        let times: Vec<_> = page.expect("reads").events.iter().map(|event| position_of(event).0).collect();
+        (times, reads.counts().collect::<HashMap<_, _>>())
+    };
+    let (times, reads) = read("rare", Direction::Backward, 20);
+    assert_eq!(times, [62_000, 60_000, 40_000, 20_000, 0]);
+    // The first attempt reads two row files, and the second only the newest.
+    assert!(reads["row_files"] == 3 && reads["segments"] >= 3, "{reads:?}");
+    assert_eq!(read("rare", Direction::Forward, 4).0, [0, 20_000, 40_000, 60_000]);
+    let (times, reads) = read("hit", Direction::Backward, 5_000);
+    assert_eq!((times, reads["segments"]), (descending(57_010..62_010), 0));
+}
+
 /// Listing the segments would take time in proportion to the history, so the quick read does not.
 #[test]
 fn the_newest_events_need_no_records_of_segments_before_the_first_file() {

@@ -3,7 +3,7 @@
 
 use std::{ops::RangeInclusive, sync::Arc};
 
-use galoo_proto::{Seq, record};
+use galoo_proto::{SegmentId, Seq, record};
 
 use crate::{
     Error, Result,
@@ -42,6 +42,8 @@ pub(crate) enum Inputs {
     /// proportion to the shard's history.
     Recent,
     All,
+    /// Leaves out the row files whose events are all in local segments.
+    SegmentsFirst,
     WithoutRowFiles,
 }
 
@@ -118,6 +120,9 @@ impl View {
         let mut next = 1;
         for file in listed.iter().filter(|file| !file.is_withdrawn() && file.visibility().includes(&visibility)) {
             let seqs = file.seqs();
+            if inputs == Inputs::SegmentsFirst && self.local_segment_count(&seqs, effort)?.is_some() {
+                continue;
+            }
             if next < *seqs.start() {
                 gaps.push(next..=(seqs.start() - 1).min(self.state.last_seq));
             }
@@ -147,9 +152,7 @@ impl View {
                 }
             }
 
-            let sources = self.sources_with(effort)?;
-            let sources = &sources[sources.partition_point(|source| source.last_seq().0 < *wanted.start())..];
-            for source in sources.iter().take_while(|source| source.first_seq().0 <= *wanted.end()) {
+            for source in self.sources_of(&wanted, effort)? {
                 match source {
                     Source::Chunk(chunk) => plan.add_chunk(chunk, &gap, &bounds),
                     Source::Segment(_) if source.rows() > 0 && bounds.has_times(source.times()) => {
@@ -162,8 +165,21 @@ impl View {
         Ok(plan)
     }
 
-    fn sources_with(&self, effort: &Effort) -> Result<&[Source]> {
-        if effort.may_block() { self.sources() } else { Err(Error::Cancelled) }
+    /// Returns the chunks and segments that have any of `seqs`.
+    fn sources_of(&self, seqs: &RangeInclusive<u64>, effort: &Effort) -> Result<&[Source]> {
+        let sources = if effort.may_block() { self.sources()? } else { return Err(Error::Cancelled) };
+        let sources = &sources[sources.partition_point(|source| source.last_seq().0 < *seqs.start())..];
+        Ok(&sources[..sources.partition_point(|source| source.first_seq().0 <= *seqs.end())])
+    }
+
+    /// Returns the number of segments that have any of `seqs`, or `None` if one is cold or a chunk has some.
+    pub(super) fn local_segment_count(&self, seqs: &RangeInclusive<u64>, effort: &Effort) -> Result<Option<usize>> {
+        let is_local_segment = |source: &Source| match source {
+            Source::Segment(record) => !self.files.is_cold(self.keyspace, SegmentId(record.id)),
+            Source::Chunk(_) => false,
+        };
+        let sources = self.sources_of(seqs, effort)?;
+        Ok(sources.iter().all(is_local_segment).then_some(sources.len()))
     }
 
     /// Returns an upper bound of the event times up to `last_seq`, which precedes the first row file.
@@ -175,7 +191,7 @@ impl View {
         if let Some(earlier) = rows.earlier(self.keyspace).filter(is_valid) {
             return Ok(earlier.time_max_ms);
         }
-        let sources = self.sources_with(effort)?.iter().take_while(|source| source.first_seq().0 <= last_seq);
+        let sources = self.sources_of(&(0..=last_seq), effort)?.iter();
         let time_max_ms = sources.filter(|source| source.rows() > 0).map(|source| source.times().1).max();
         let time_max_ms = time_max_ms.unwrap_or(i64::MIN);
         rows.set_earlier(self.keyspace, EarlierEvents { last_seq, time_max_ms, visibility });

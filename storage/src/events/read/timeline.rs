@@ -3,6 +3,9 @@
 //! The row files and chunks of a [`Plan`] are merged here. Each has a cursor that stays closed until its time bounds say
 //! that it may hold the next event, so a read of the newest events does not touch older files. [`super::player`] adds
 //! the plan's segments.
+//!
+//! A row file mixes the types of a player's events, whereas a segment keeps rare types apart from frequent ones. A read
+//! that passes over many events of other types therefore starts again on the segments ([`Skipped`]).
 
 use std::{
     cmp::Reverse,
@@ -40,6 +43,8 @@ use crate::{
 const ROW_FILE_ATTEMPTS: usize = 3;
 /// The number of events for which a page reserves memory at once.
 const PAGE_CAPACITY_MAX: usize = 128;
+/// Passing over this many events of a row file takes about as long as reading a player from a segment.
+const SKIPPED_EVENTS_MAX: usize = 1_024;
 
 /// Returns a position's rank in the order of a scan. The next event has the lowest rank.
 fn rank((time_ms, seq): Position, direction: Direction) -> Position {
@@ -78,7 +83,7 @@ impl View {
         let mut failures = 0;
         loop {
             let plan = self.plan(query, inputs, effort)?;
-            match self.merge(&plan, query, effort, hold) {
+            match self.merge(&plan, inputs, query, effort, hold) {
                 Ok(mut page) => {
                     let Some(omitted_ms) = plan.omitted_ms else { return Ok((plan, page)) };
                     if query.last_time(&page).is_some_and(|last_ms| last_ms > omitted_ms) {
@@ -95,6 +100,7 @@ impl View {
                     }
                 }
                 Err(Failure::RowFile(..)) => return Err(Error::Cancelled),
+                Err(Failure::RareTypes) => inputs = Inputs::SegmentsFirst,
                 Err(Failure::Other(failure)) => return Err(failure),
             }
         }
@@ -115,6 +121,7 @@ impl View {
     fn merge(
         &self,
         plan: &Plan<'_>,
+        selection: Inputs,
         query: &PageQuery<'_>,
         effort: &Effort,
         hold: &mut dyn FnMut(usize) -> Result<()>,
@@ -146,6 +153,8 @@ impl View {
         }
 
         let reader = Reader { view: self, positions, direction, effort };
+        let may_use_segments = matches!(selection, Inputs::Recent | Inputs::All);
+        let mut skipped = Skipped::default();
         let mut bytes = 0;
         while let Some(mut top) = heap.peek_mut() {
             if page.events.len() >= limit || bytes >= bytes_max {
@@ -157,12 +166,21 @@ impl View {
             let moved = &moved[*index % players.len()];
             let input = &mut inputs[*index];
             let player = input.player.1;
+            let is_from_file = matches!(input.origin, Origin::File(_));
             match input.pop(&reader)? {
+                Some(event) if !filter.takes_type(event.event_type) => {
+                    if may_use_segments
+                        && is_from_file
+                        && let Some(seqs) = skipped.add(event.seq, page.events.len())
+                        && self.local_segment_count(&seqs, effort)?.is_some_and(|count| count <= 2)
+                    {
+                        return Err(Failure::RareTypes);
+                    }
+                }
                 Some(event)
                     if event.player == player
                         && event.seq.0 <= self.state.last_seq
                         && filter.seqs.contains(&event.seq.0)
-                        && filter.takes_type(event.event_type)
                         && !hidden.hide(player, event.seq, event.time_ms)
                         && !is_within(moved, event.seq)
                         && !copies.as_ref().is_some_and(|copies| copies.contains(event.seq))
@@ -199,7 +217,32 @@ impl View {
 enum Failure {
     /// A row file could not be read. The events are also in chunks or segments.
     RowFile(Arc<RowFile>, Error),
+    /// The wanted types are so rare among the player's events that segments are faster.
+    RareTypes,
     Other(Error),
+}
+
+/// The events of other types that a read has passed over in row files.
+#[derive(Default)]
+struct Skipped {
+    events: usize,
+    seqs: Option<RangeInclusive<u64>>,
+    /// The number of events that the page had before them.
+    found_before: usize,
+}
+
+impl Skipped {
+    /// Adds an event, at which the page has `found` events. After every [`SKIPPED_EVENTS_MAX`] events, returns their
+    /// sequence numbers if fewer than one in 32 of the events among them were wanted.
+    fn add(&mut self, Seq(seq): Seq, found: usize) -> Option<RangeInclusive<u64>> {
+        self.events += 1;
+        self.seqs = Some(self.seqs.take().map_or(seq..=seq, |seqs| seq.min(*seqs.start())..=seq.max(*seqs.end())));
+        if self.events < SKIPPED_EVENTS_MAX {
+            return None;
+        }
+        let full = std::mem::replace(self, Self { found_before: found, ..Self::default() });
+        full.seqs.filter(|_| (found - full.found_before) * 32 < SKIPPED_EVENTS_MAX)
+    }
 }
 
 impl From<Error> for Failure {
