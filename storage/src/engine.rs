@@ -5,7 +5,8 @@
 //!
 //! A write is atomic across column families. It is guaranteed durable only after
 //! [`Engine::flush`], and the Raft log covers unflushed writes. The persisted state is always a prefix of the writes:
-//! if a row is persisted, so is every earlier write in every column family (INV-S1).
+//! if a row is persisted, so is every earlier write in every column family (INV-S1). The exception is a keyspace that
+//! is being imported, which nothing references yet ([`Engine::ingest`]).
 
 pub(crate) mod bounded;
 pub mod cached;
@@ -110,6 +111,15 @@ pub struct WriteBatch {
 }
 
 impl WriteBatch {
+    /// Returns a batch that sets `rows`.
+    pub(crate) fn of_rows(family: Family, rows: &mut dyn Rows) -> Result<Self> {
+        let mut batch = Self::default();
+        while let Some((key, value)) = rows.next()? {
+            batch.put(family, key.to_vec(), value.to_vec());
+        }
+        Ok(batch)
+    }
+
     /// Sets a row.
     pub fn put(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
         self.bytes += key.len() + value.len();
@@ -237,6 +247,13 @@ pub struct Load {
 pub trait Engine: Reader {
     /// Applies a batch atomically. It survives a crash only once flushed.
     fn write(&self, batch: WriteBatch) -> Result<()>;
+
+    /// Adds many rows of one keyspace, in ascending key order, to a family. Nothing else may write their range.
+    ///
+    /// The rows may become durable before earlier writes, so nothing may reference the keyspace until the next flush.
+    fn ingest(&self, family: Family, _keyspace: Keyspace, rows: &mut dyn Rows) -> Result<()> {
+        self.write(WriteBatch::of_rows(family, rows)?)
+    }
 
     /// Takes a snapshot, which stays readable until it is dropped or [released](Self::release_expired).
     fn snapshot(&self) -> Arc<dyn Reader>;

@@ -139,16 +139,30 @@ impl Reader for CachedEngine {
     }
 }
 
-impl Engine for CachedEngine {
-    fn write(&self, batch: WriteBatch) -> Result<()> {
+impl CachedEngine {
+    /// Keeps the caches right while `apply` changes the rows that `batch` names.
+    fn change(&self, batch: WriteBatch, apply: impl FnOnce(WriteBatch) -> Result<()>) -> Result<()> {
         let marks = self.columns.as_ref().and_then(|columns| Some((columns, columns.begin_write(&batch)?)));
         let write = self.cache.begin_write(&batch);
-        let written = self.engine.write(batch);
+        let written = apply(batch);
         let ended = self.cache.end_write(write, written.is_ok());
         if let Some((columns, marks)) = marks {
             columns.end_write(marks, ended);
         }
         written
+    }
+}
+
+impl Engine for CachedEngine {
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.change(batch, |batch| self.engine.write(batch))
+    }
+
+    fn ingest(&self, family: Family, keyspace: Keyspace, rows: &mut dyn Rows) -> Result<()> {
+        // The caches forget a deleted range, which includes the rows that they know to be absent.
+        let mut changed = WriteBatch::default();
+        changed.delete_range(family, crate::key::keyspace_range(keyspace));
+        self.change(changed, |_| self.engine.ingest(family, keyspace, rows))
     }
 
     fn snapshot(&self) -> Arc<dyn Reader> {

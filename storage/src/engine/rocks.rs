@@ -5,6 +5,7 @@
 //! RocksDB's plain `flush()` would flush only one family. All families share one memtable budget and one block cache.
 
 mod families;
+mod ingest;
 mod rows;
 mod snapshots;
 mod unflushed;
@@ -87,6 +88,7 @@ impl RocksEngine {
         if let Some(torn) = manifest::check(dir)? {
             torn.truncate()?;
         }
+        ingest::remove_leftovers(dir)?;
         // The manifest has the first and the last key of each file, and so ids of players. With these limits, every
         // change starts a new manifest, which forgets the files that earlier changes have deleted.
         let settings = "avoid_flush_during_shutdown=true;max_manifest_file_size=1;max_manifest_space_amp_pct=0";
@@ -259,6 +261,12 @@ impl Engine for RocksEngine {
         options.disable_wal(true);
         self.unflushed.add(&batch);
         Ok(self.db.write_opt(rows, &options)?)
+    }
+
+    fn ingest(&self, family: Family, _: Keyspace, rows: &mut dyn Rows) -> Result<()> {
+        // Only the options of the table format matter to the file.
+        let options = families::family_options(family, 0, &self.cache, &self.gc_times);
+        ingest::write(&self.db, family, &options, rows)
     }
 
     fn snapshot(&self) -> Arc<dyn Reader> {

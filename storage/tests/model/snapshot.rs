@@ -10,8 +10,9 @@ use galoo_proto::{
     value::{Event, Mutation, mutation::Change},
 };
 use galoo_storage::{
-    compaction::{build_segment, commit_segment},
-    engine::{Engine, Family, WriteBatch, memory::MemoryEngine, rocks, rocks::RocksEngine},
+    compaction::{self, build_segment, commit_segment},
+    engine::{Engine, Family, WriteBatch, cached::CachedEngine, memory::MemoryEngine, rocks, rocks::RocksEngine},
+    key,
     segment::SegmentFiles,
     shard::{Checksum, ColocatedShard, Shard},
     snapshot::{Export, Import},
@@ -214,4 +215,53 @@ fn a_golden_snapshot_block_is_imported() {
     let key = [TO.0.to_be_bytes().as_slice(), &[0xaa, 0xbb]].concat();
     assert_eq!(engine.get(Family::Cells, &key).expect("reads"), Some(vec![0xcc]));
     assert_eq!(Export::of_rows(engine.snapshot(), TO).block(&[]).expect("a block"), golden);
+}
+
+#[test]
+fn many_rows_are_ingested_whole_and_an_interrupted_import_leaves_only_an_orphan() {
+    const ROWS: u32 = 10_000;
+    let key = |keyspace, row: u32| [key::keyspace_range(keyspace).start.as_slice(), &row.to_be_bytes()].concat();
+    let value = |row: u32| row.to_le_bytes().repeat(150);
+    let source = MemoryEngine::default();
+    let mut batch = WriteBatch::default();
+    for family in [Family::Cells, Family::Chunks, Family::Rollups, Family::History] {
+        (0..ROWS).for_each(|row| batch.put(family, key(FROM, row), value(row)));
+    }
+    batch.put(Family::Producers, key(FROM, 1), value(1));
+    source.write(batch).expect("writes");
+    let export = Export::of_rows(source.snapshot(), FROM);
+
+    let dir = tempfile::tempdir().expect("directory");
+    let open = || -> Arc<dyn Engine> {
+        let rocks = RocksEngine::open(dir.path(), &rocks::Options::default()).expect("opens");
+        Arc::new(CachedEngine::new(Arc::new(rocks), 1 << 20, 1))
+    };
+    let take_all = |engine: &Arc<dyn Engine>| {
+        let mut import = Import::new(engine.clone(), TO, None).expect("is empty");
+        while let Some(cursor) = import.cursor() {
+            import.take(&export.block(cursor).expect("exports")).expect("imports");
+        }
+        import
+    };
+
+    // Without a flush, dropping the engine is a crash. The first rows have been ingested by then.
+    drop(take_all(&open()));
+    let leftover = dir.path().join("7.ingest");
+    std::fs::write(&leftover, b"rows").expect("writes");
+    let engine = open();
+    assert!(!leftover.exists());
+    assert_eq!(compaction::keyspaces(engine.as_ref()).expect("reads"), [TO].into());
+
+    // The keyspace is used again while its deletion is only in a memtable.
+    compaction::destroy_keyspace(&engine, TO).expect("destroys");
+    assert_eq!(engine.get(Family::Cells, &key(TO, 5)).expect("reads"), None);
+    let before = engine.snapshot();
+    take_all(&engine).finish().expect("finishes");
+    assert_eq!(engine.get(Family::Cells, &key(TO, 5)).expect("reads"), Some(value(5)));
+    assert_eq!(before.get(Family::Cells, &key(TO, 5)).expect("reads"), None);
+    drop((before, engine));
+
+    let imported = Export::of_rows(open().snapshot(), TO).with_block_bytes(usize::MAX);
+    let exported = export.with_block_bytes(usize::MAX);
+    assert!(imported.block(&[]).expect("exports") == exported.block(&[]).expect("exports"));
 }

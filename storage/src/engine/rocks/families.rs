@@ -79,7 +79,7 @@ impl CompactionFilter for GcFilter {
     }
 }
 
-fn family_options(
+pub(super) fn family_options(
     family: Family,
     memtable_bytes_max: usize,
     cache: &Cache,

@@ -1,8 +1,11 @@
 //! Imports snapshot blocks into an empty keyspace. Each block is verified before any of it is written.
+//!
+//! Rows arrive in key order. Except for the metadata, they are collected and then [ingested](Engine::ingest) together.
 
 use std::{
     fs::{self, File},
     io::Write,
+    panic::resume_unwind,
     path::PathBuf,
     sync::Arc,
 };
@@ -13,12 +16,19 @@ use prost::Message;
 use super::{Cursor, FILE, ROWS, VERSION, corrupt, take, take_text, take_u64};
 use crate::{
     Error, Result,
-    engine::{Direction, Engine, Family, WriteBatch},
+    engine::{Direction, Engine, Family, Rows, WriteBatch},
     key,
     segment::{BLOCK_BYTES, SegmentFiles, failed, has_file, sync_dirs},
     shard,
     view::read_segments,
 };
+
+/// The size in bytes at which the collected rows are written.
+const PENDING_BYTES_MAX: usize = 2 * RUN_BYTES_MAX;
+/// The size in bytes at which a run of rows ends. Each run becomes a file of the engine.
+const RUN_BYTES_MAX: usize = 16 << 20;
+/// A smaller run is written as a batch, because an ingestion syncs several files.
+const INGESTED_BYTES_MIN: usize = 512 << 10;
 
 /// An import in progress. It fills one keyspace, and the following keyspaces if the group has co-located shards.
 pub struct Import {
@@ -33,6 +43,38 @@ pub struct Import {
     next: Option<Vec<u8>>,
     file: Option<PartialFile>,
     segments: Vec<record::Segment>,
+    /// The current keyspace's rows that have not been written yet, as runs of one family, encoded as in a block.
+    pending: Vec<(Family, Vec<u8>)>,
+}
+
+/// Decodes the rows of a block.
+struct BlockRows<'b> {
+    rest: &'b [u8],
+    /// The last row's key, which starts with the keyspace.
+    key: Vec<u8>,
+    prefix_bytes: usize,
+}
+
+impl<'b> BlockRows<'b> {
+    fn new(keyspace: Keyspace, rows: &'b [u8]) -> Self {
+        let prefix = key::keyspace_range(keyspace).start;
+        Self { rest: rows, prefix_bytes: prefix.len(), key: prefix }
+    }
+
+    /// Returns the next row's family and value, and sets the key.
+    fn advance(&mut self) -> Result<Option<(Family, &'b [u8])>> {
+        let Some(&byte) = self.rest.split_off_first() else { return Ok(None) };
+        let family = Family::numbered(byte).ok_or_else(|| corrupt(format!("unknown column family {byte}")))?;
+        self.key.truncate(self.prefix_bytes);
+        self.key.extend_from_slice(take_text(&mut self.rest)?);
+        Ok(Some((family, take_text(&mut self.rest)?)))
+    }
+}
+
+impl Rows for BlockRows<'_> {
+    fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
+        Ok(self.advance()?.map(|(_, value)| (self.key.as_slice(), value)))
+    }
 }
 
 /// A partially received segment file.
@@ -58,6 +100,7 @@ impl Import {
             next: Some(Vec::new()),
             file: None,
             segments: Vec::new(),
+            pending: Vec::new(),
         };
         new.expect_fresh()?;
         Ok(new)
@@ -111,6 +154,7 @@ impl Import {
         }
         // The previous shard is complete, and this block starts the next one.
         if Cursor::decode(cursor).is_some_and(|cursor| cursor.keyspace_index > self.keyspace_index) {
+            self.write_pending()?;
             self.expect_files()?;
             self.keyspace_index += 1;
             self.expect_fresh()?;
@@ -124,26 +168,66 @@ impl Import {
         Ok(())
     }
 
-    fn rows(&mut self, mut body: &[u8]) -> Result<()> {
+    fn rows(&mut self, body: &[u8]) -> Result<()> {
         if self.file.is_some() {
             return Err(corrupt("received rows before the end of a file"));
         }
-        let prefix = key::keyspace_range(self.keyspace()).start;
-        let mut batch = WriteBatch::default();
-        while !body.is_empty() {
-            let byte = take(&mut body, 1)?[0];
-            let family = Family::numbered(byte).ok_or_else(|| corrupt(format!("unknown column family {byte}")))?;
-            let key = [prefix.as_slice(), take_text(&mut body)?].concat();
-            let mut value = take_text(&mut body)?.to_vec();
-            if self.files.is_some() && family == Family::Meta && key.get(8) == Some(&key::COLOCATED) {
+        if self.pending.iter().map(|(_, run)| run.len()).sum::<usize>() >= PENDING_BYTES_MAX {
+            self.write_pending()?;
+        }
+
+        let mut metadata = WriteBatch::default();
+        let mut others = Vec::new();
+        let mut rows = BlockRows::new(self.keyspace(), body);
+        let mut start = rows.rest;
+        while let Some((family, value)) = rows.advance()? {
+            let encoded = &start[..start.len() - rows.rest.len()];
+            start = rows.rest;
+            if family != Family::Meta {
+                others.push((family, encoded));
+                continue;
+            }
+            let mut value = value.to_vec();
+            if self.files.is_some() && rows.key.get(8) == Some(&key::COLOCATED) {
                 self.colocated_shards += 1;
                 let colocated_shard = record::Fellow::decode(value.as_slice()).map_err(corrupt)?;
                 let keyspace = self.first.0 + u64::from(self.colocated_shards);
                 value = record::Fellow { keyspace, ..colocated_shard }.encode_to_vec();
             }
-            batch.put(family, key, value);
+            metadata.put(family, rows.key.clone(), value);
         }
-        self.engine.write(batch)
+        self.engine.write(metadata)?;
+
+        // Nothing can fail from here on, so a block that is fetched again adds no row twice.
+        for (family, encoded) in others {
+            match self.pending.last_mut() {
+                Some((last, run)) if *last == family && run.len() < RUN_BYTES_MAX => run.extend_from_slice(encoded),
+                _ => self.pending.push((family, encoded.to_vec())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the pending runs, each large one on a thread of its own. After a failure, all are written again.
+    fn write_pending(&mut self) -> Result<()> {
+        let keyspace = self.keyspace();
+        let engine = self.engine.as_ref();
+        std::thread::scope(|scope| {
+            let mut ingestions = Vec::new();
+            for (family, run) in &self.pending {
+                let mut rows = BlockRows::new(keyspace, run);
+                if run.len() >= INGESTED_BYTES_MIN {
+                    ingestions.push(scope.spawn(move || engine.ingest(*family, keyspace, &mut rows)));
+                } else {
+                    engine.write(WriteBatch::of_rows(*family, &mut rows)?)?;
+                }
+            }
+            ingestions
+                .into_iter()
+                .try_for_each(|ingestion| ingestion.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })?;
+        self.pending.clear();
+        Ok(())
     }
 
     fn piece(&mut self, mut body: &[u8]) -> Result<()> {
@@ -203,6 +287,7 @@ impl Import {
         if self.next.is_some() || self.keyspace_index < self.colocated_shards {
             return Err(corrupt("the snapshot is incomplete"));
         }
+        self.write_pending()?;
         self.expect_files()?;
         self.engine.flush()
     }
