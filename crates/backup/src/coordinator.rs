@@ -191,6 +191,10 @@ impl Coordinator {
         read(self.node.meta().backups())
     }
 
+    async fn until_state(&self, condition: impl Fn(&BackupState) -> bool) {
+        self.node.backups().wait_for_meta(|meta| condition(meta.backups())).await;
+    }
+
     async fn send_reports(&self) -> Infallible {
         let mut sent = None;
         let mut sent_at = Instant::now();
@@ -211,7 +215,7 @@ impl Coordinator {
             match self.state(|state| (state.job.clone(), state.schedule.clone())) {
                 (Some(job), _) => tokio::select! {
                     () = self.run_job(&job) => {}
-                    () = until(|| self.state(|state| state.job.as_ref() != Some(&job))) => {}
+                    () = self.until_state(|state| state.job.as_ref() != Some(&job)) => {}
                 },
                 (None, Some(schedule)) => {
                     let is_changed = |state: &BackupState| state.schedule.as_ref() != Some(&schedule);
@@ -220,12 +224,12 @@ impl Coordinator {
                             self.report.set_error("schedule", Some(error.to_string()), |it| &mut it.retention_error);
                             sleep(ARCHIVE_INTERVAL).await;
                         },
-                        () = until(|| self.state(is_changed)) => {}
+                        () = self.until_state(is_changed) => {}
                     }
                 }
                 (None, None) => {
                     self.report.update(|report| report.retention_error.clear());
-                    sleep(POLL_INTERVAL).await;
+                    self.until_state(|state| state.job.is_some() || state.schedule.is_some()).await;
                 }
             }
         }

@@ -95,11 +95,18 @@ impl Upload<'_> {
         let mut snapshot = Snapshot::default();
         for index in 0..=u16::MAX {
             let (mut keyspace, is_last) = self.rows(index).await?;
+            let mut copied = Vec::new();
             for segment in &mut keyspace.segments {
-                segment.parts = match self.objects.segment(&segment.record) {
-                    Some(parts) => parts,
-                    None => self.file(index, &segment.record).await?,
-                };
+                match self.objects.segment(&segment.record) {
+                    Some(parts) => segment.parts = parts,
+                    None => copied.push((self.file(index, &segment.record).await?, segment)),
+                }
+            }
+
+            // The rows were added before the parts of the files.
+            keyspace.rows = self.objects.take_added().await?;
+            for (part_count, segment) in copied.into_iter().rev() {
+                segment.parts = keyspace.rows.split_off(keyspace.rows.len() - part_count);
             }
             snapshot.keyspaces.push(keyspace);
             if is_last {
@@ -132,7 +139,7 @@ impl Upload<'_> {
         Ok(block)
     }
 
-    /// Copies the rows of a keyspace. Returns it with segments that have no parts yet, and whether it is the last.
+    /// Adds the rows of a keyspace to the objects. Returns it without any objects yet, and whether it is the last.
     async fn rows(&mut self, index: u16) -> Result<(KeyspaceSnapshot, bool)> {
         let prefix = key::keyspace_range(Keyspace(0)).start.len();
         let state_key = key::state(Keyspace(0));
@@ -156,7 +163,7 @@ impl Upload<'_> {
                     }
                 }
                 if let Some(rows) = chunker.push(&row, &rest[..rest.len() - body.len()]) {
-                    keyspace.rows.push(self.objects.add(rows).await?);
+                    self.objects.add(rows).await?;
                 }
             }
             if next.is_empty() || blocks::keyspace_of(next) != index {
@@ -165,26 +172,31 @@ impl Upload<'_> {
             cursor = next.to_vec();
         };
         if !chunker.rows.is_empty() {
-            keyspace.rows.push(self.objects.add(chunker.rows).await?);
+            self.objects.add(chunker.rows).await?;
         }
         Ok((keyspace, is_last))
     }
 
-    /// Copies a segment's file. The replica checks it against the CRCs in the record.
-    async fn file(&mut self, index: u16, record: &record::Segment) -> Result<Vec<ObjectRef>> {
-        let mut parts = Vec::new();
+    /// Adds a segment's file to the objects, and returns the number of its parts. The replica checks it against the
+    /// CRCs in the record.
+    async fn file(&mut self, index: u16, record: &record::Segment) -> Result<usize> {
+        let mut parts = 0;
         let mut part = Vec::new();
         let mut offset = 0;
         while offset < record.file_bytes {
             let block = self.block(blocks::file_cursor(index, record.id, offset)).await?;
             let bytes = Block::decode(&block).and_then(Block::file_bytes).ok_or_else(|| self.invalid())?;
+            if part.is_empty() {
+                part.reserve_exact(PART_BYTES.min(record.file_bytes - offset) as usize);
+            }
             part.extend_from_slice(bytes);
             offset += bytes.len() as u64;
             if bytes.is_empty() || part.len() as u64 > PART_BYTES || offset > record.file_bytes {
                 return Err(self.invalid());
             }
             if part.len() as u64 == PART_BYTES || offset == record.file_bytes {
-                parts.push(self.objects.add(std::mem::take(&mut part)).await?);
+                self.objects.add(std::mem::take(&mut part)).await?;
+                parts += 1;
             }
         }
         Ok(parts)

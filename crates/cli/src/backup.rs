@@ -254,7 +254,10 @@ async fn start(connection: &Connection, request: CreateBackupRequest, detach: bo
 
 /// Waits until a backup has ended, also across the failure of a node. Returns the state at that time.
 async fn follow(connection: &Connection, job: &Job) -> Result<BackupState, Failure> {
-    let (mut progress, mut client, mut heard) = (Progress::new(), None, Instant::now());
+    let mut progress = Progress::new();
+    let mut client = None;
+    let began = Instant::now();
+    let mut heard = began;
     loop {
         match poll(connection, &mut client).await {
             Ok(BackupStatus { state, report }) => {
@@ -271,7 +274,8 @@ async fn follow(connection: &Connection, job: &Job) -> Result<BackupState, Failu
                 return Err(error);
             }
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // The end of a short backup is noticed sooner.
+        tokio::time::sleep((began.elapsed() / 20).clamp(POLL_INTERVAL / 10, POLL_INTERVAL)).await;
     }
 }
 

@@ -69,7 +69,9 @@ impl Repository {
                 })
             }
         };
-        stream::iter(plans.into_iter().zip(nexts)).map(read).buffered(REQUESTS_MAX).boxed()
+        // As tasks, the reads go on while the caller imports a block.
+        let reads = stream::iter(plans.into_iter().zip(nexts)).map(move |block| tokio::spawn(read(block)));
+        reads.buffered(REQUESTS_MAX).map(|joined| joined?).boxed()
     }
 
     /// Returns the records in the snapshot of the meta group, for [`galoo_cluster::meta::MetaState::load`]. The entries

@@ -80,6 +80,14 @@ impl Backups {
         Ok(self.local.meta())
     }
 
+    /// Waits until this node's meta state satisfies `condition`.
+    pub async fn wait_for_meta(&self, condition: impl Fn(&MetaState) -> bool) {
+        if self.local.meta_watch().clone().wait_for(|meta| condition(meta)).await.is_err() {
+            // The node is stopping.
+            std::future::pending().await
+        }
+    }
+
     /// Returns the meta group's read index.
     pub async fn meta_index(&self) -> Result<u64, NodeError> {
         Ok(self.dispatcher.read_index(ShardId(META_GROUP)).await?.index)
