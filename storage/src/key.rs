@@ -126,11 +126,14 @@ pub(crate) fn erased(keyspace: Keyspace, token: Token, player_hash: &[u8]) -> Ve
 const TEXT_END: [u8; 2] = [0, 1];
 
 pub(crate) fn push_text(key: &mut Vec<u8>, text: &[u8]) {
-    for piece in text.split_inclusive(|byte| *byte == 0) {
-        key.extend_from_slice(piece);
-        if piece.last() == Some(&0) {
-            key.push(0xff);
+    // Hardly any text has a zero, and a search without branches is vectorised.
+    if text.iter().fold(false, |found, byte| found | (*byte == 0)) {
+        for piece in text.split_inclusive(|byte| *byte == 0) {
+            key.extend_from_slice(piece);
+            key.extend(piece.ends_with(&[0]).then_some(0xff));
         }
+    } else {
+        key.extend_from_slice(text);
     }
     key.extend_from_slice(&TEXT_END);
 }

@@ -36,6 +36,10 @@ components!(local: LocalNode, reads: Reads, catalog: Catalog);
 /// Pause after a round over the shards that materialized nothing.
 const ROUND: Duration = Duration::from_millis(250);
 
+/// The pause for one [`ROUND`] after a change of the meta state, which may have created a rollup. Its shards learn of it
+/// a moment later.
+const HURRIED_ROUND: Duration = Duration::from_millis(10);
+
 /// Interval between checks of a shard for old rollup cells to pack.
 const PACK_ROUND: Duration = Duration::from_secs(60);
 
@@ -51,6 +55,8 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
     // When each shard may start its next round of recomputation for aliases.
     let mut paused_until: HashMap<ShardId, Instant> = HashMap::new();
     let mut scheduler = node.local.new_scheduler(ROUND);
+    let mut meta = node.local.meta_watch().clone();
+    let mut hurries_until = Instant::now();
     loop {
         let mut covered = false;
         paused_until.retain(|_, until| *until > Instant::now());
@@ -94,8 +100,10 @@ pub(crate) async fn run(node: Arc<Components>, mut stopped: watch::Receiver<bool
         }
         // Alternate the priority, so that neither materialization nor erasure starves.
         first = if first == Priority::Materialize { Priority::Erase } else { Priority::Materialize };
+        let pause = if Instant::now() < hurries_until { HURRIED_ROUND } else { ROUND };
         tokio::select! {
-            () = tokio::time::sleep(if covered { Duration::ZERO } else { ROUND }) => {}
+            () = tokio::time::sleep(if covered { Duration::ZERO } else { pause }) => {}
+            Ok(()) = meta.changed() => hurries_until = Instant::now() + ROUND,
             _ = stopped.wait_for(|stopped| *stopped) => return,
         }
     }

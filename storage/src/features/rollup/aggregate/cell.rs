@@ -182,7 +182,9 @@ impl Cell {
 
     /// Encodes the cell as described in the module documentation.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![CELL_VERSION];
+        // This holds counts and sums without growing.
+        let mut bytes = Vec::with_capacity(8 + 24 * self.parts.len());
+        bytes.push(CELL_VERSION);
         push_varint(&mut bytes, self.events);
         self.parts.iter().for_each(|accumulator| accumulator.encode(&mut bytes));
         bytes

@@ -63,7 +63,9 @@ impl Partial {
     /// Returns the cells sorted by key.
     pub(in crate::features::rollup) fn into_sorted(self) -> Vec<(Vec<u8>, Cell)> {
         let mut cells: Vec<_> = self.cells.into_iter().collect();
-        cells.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
+        // The token and the bucket decide most comparisons, and as one integer they need no call.
+        let head = |cell_key: &[u8]| cell_key.first_chunk().map(|head| u128::from_be_bytes(*head));
+        cells.sort_unstable_by(|(left, _), (right, _)| head(left).cmp(&head(right)).then_with(|| left.cmp(right)));
         cells
     }
 

@@ -146,6 +146,7 @@ impl<'a> Values<'a> {
         }
     }
 
+    #[inline]
     fn is_null(&self, row: usize) -> bool {
         match self {
             Self::Text(array) => array.is_null(row),
@@ -157,13 +158,38 @@ impl<'a> Values<'a> {
         }
     }
 
+    /// Returns true only if two rows have the same value. It may miss equal texts that are stored apart.
+    #[inline]
+    fn is_same(&self, left: usize, right: usize) -> bool {
+        let has_same_bits = match self {
+            Self::Text(array) => array.views()[left] == array.views()[right],
+            Self::Int(array) => array.value(left) == array.value(right),
+            Self::Time(array) => array.value(left) == array.value(right),
+            Self::Decimal(array) => array.value(left) == array.value(right),
+            Self::Float(array) => array.value(left).to_bits() == array.value(right).to_bits(),
+            Self::Bool(array) => array.value(left) == array.value(right),
+        };
+        has_same_bits && self.is_null(left) == self.is_null(right)
+    }
+
     /// Returns each row's contribution to its event hash. Text is hashed with xxh3-64, so a player id yields its token.
     fn hashes(&self) -> Vec<u64> {
         fn of<T>(values: impl Iterator<Item = Option<T>>, hash: impl Fn(T) -> u64) -> Vec<u64> {
             values.map(|value| value.map_or(NULL_HASH, &hash)).collect()
         }
         match self {
-            Self::Text(array) => of(array.iter(), |text| xxh3_64(text.as_bytes())),
+            Self::Text(array) => {
+                // Most rows repeat the previous one, because a segment is sorted by player.
+                let mut hashes: Vec<u64> = Vec::with_capacity(array.len());
+                for row in 0..array.len() {
+                    hashes.push(match hashes.last() {
+                        Some(previous) if self.is_same(row - 1, row) => *previous,
+                        _ if array.is_null(row) => NULL_HASH,
+                        _ => xxh3_64(array.value(row).as_bytes()),
+                    });
+                }
+                hashes
+            }
             Self::Int(array) => of(array.iter(), i64::cast_unsigned),
             Self::Time(array) => of(array.iter(), i64::cast_unsigned),
             Self::Decimal(array) => of(array.iter(), |int: i128| xxh3_64(&int.to_le_bytes())),
@@ -304,6 +330,8 @@ impl<'d> Fold<'d> {
             let sum = sums.entry(bucket).or_default();
             *sum = (sum.0 + events, sum.1.wrapping_add(hash));
         };
+        // The previous counted row and its cell, which consecutive events of a player often share.
+        let mut previous: Option<(usize, &mut Cell)> = None;
         for row in 0..times.len() {
             if mask.as_ref().is_some_and(|mask| !mask.value(row)) {
                 continue;
@@ -318,16 +346,23 @@ impl<'d> Fold<'d> {
                 }
                 current = (tier.start(time_ms), 0, 0);
                 end_ms = tier.end(current.0);
+                previous = None;
             }
             let bucket = current.0;
             current = (bucket, current.1 + 1, current.2.wrapping_add(hash));
             let token = tokens.map_or(0, |tokens| tokens[row]);
-            start_key(&mut cell_key, if by_player { token } else { 0 }, bucket);
-            let groups = self.definition.groups.iter().zip(&self.groups);
-            groups.for_each(|(group, column)| values[*column].push_group(row, group.width, &mut cell_key));
-            let cell = match partial.cells.get_mut(cell_key.as_slice()) {
-                Some(cell) => cell,
-                None => partial.cells.entry(cell_key.clone()).or_insert_with(|| Cell::new(&self.definition.parts)),
+            let is_same_group = |other: usize| self.groups.iter().all(|column| values[*column].is_same(other, row));
+            let cell = match previous {
+                Some((other, cell)) if is_same_group(other) => cell,
+                _ => {
+                    start_key(&mut cell_key, if by_player { token } else { 0 }, bucket);
+                    let groups = self.definition.groups.iter().zip(&self.groups);
+                    groups.for_each(|(group, column)| values[*column].push_group(row, group.width, &mut cell_key));
+                    match partial.cells.get_mut(cell_key.as_slice()) {
+                        Some(cell) => cell,
+                        None => partial.cells.entry(cell_key.clone()).or_insert(Cell::new(&self.definition.parts)),
+                    }
+                }
             };
             cell.events += 1;
             let parts = self.definition.parts.iter().zip(&self.parts).zip(&mut cell.parts);
@@ -357,6 +392,7 @@ impl<'d> Fold<'d> {
                     Values::Text(_) | Values::Bool(_) => accumulator.add_one(),
                 }
             }
+            previous = Some((row, cell));
         }
         if current.1 > 0 {
             put(current);

@@ -70,7 +70,7 @@ impl Materialization {
     ) -> Self {
         let mut rows: Vec<_> = changes.into_iter().map(|(key, cell)| (key, cell.map(|cell| cell.encode()))).collect();
         // A memtable inserts sorted keys several times faster, and the shard's writes wait for this batch.
-        rows.sort_unstable_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
+        rows.sort_by(|(left_key, _), (right_key, _)| left_key.cmp(right_key));
         let left = definition.groups_by_player().then(|| left(view.state()));
         let moves = left.map(|_| view.state().moves);
         Self { rollup: definition.id, watermark, left, moves, to, replaced: Range::default(), rows, other: 0 }
@@ -345,16 +345,18 @@ impl RollupInput<'_> {
             let mut changed = std::mem::replace(&mut partial, wider.unwrap_or_default()).cells;
             changed.retain(|cell_key, _| shard.keeps(tier, cell_key));
             let stored = StoredCells::of(&shard.view, definition, tier);
-            stored.add_to(&mut changed)?;
-            let gone = match definition.groups_max {
-                Some(groups_max) => {
-                    let gone = stored.bound(&mut changed, groups_max)?;
-                    // The count of the last (widest) tier is the one reported.
-                    other = overflow::count_new(&stored, &changed)?;
-                    gone
+            let mut gone = Vec::new();
+            if let Some(last_stored) = stored.last_among(&changed)? {
+                stored.add_to(&mut changed, &last_stored)?;
+                if let Some(groups_max) = definition.groups_max {
+                    gone = stored.bound(&mut changed, &last_stored, groups_max)?;
                 }
-                None => Vec::new(),
-            };
+            }
+            if definition.groups_max.is_some() {
+                // The count of the last (widest) tier is the one reported.
+                other = overflow::count_new(&stored, &changed)?;
+            }
+            let changed = Partial { cells: changed }.into_sorted();
             changes.extend(changed.into_iter().map(|(cell_key, cell)| (stored.key(&cell_key), Some(cell))));
             changes.extend(gone.into_iter().map(|cell_key| (stored.key(&cell_key), None)));
         }
@@ -407,14 +409,23 @@ impl<'a> StoredCells<'a> {
         bytes.map(|bytes| Cell::decode(self.definition.parts_at(cell_key), &bytes)).transpose()
     }
 
-    /// Merges the stored cells into `cells`. Most new cells sort after the last stored key and need no lookup.
-    fn add_to(&self, cells: &mut Cells) -> Result<()> {
-        let (Some(first), Some(last)) = (cells.keys().min(), cells.keys().max()) else { return Ok(()) };
-        let start = self.key(first);
-        let end = [self.key(last), vec![0]].concat();
-        let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, Direction::Backward)?;
-        let Some((last_key, _)) = rows.next()? else { return Ok(()) };
-        let last_stored = &last_key[self.prefix.len()..];
+    /// Returns the last stored cell key in the buckets from the first to the last of `cells`. Most new cells sort after
+    /// it, and need no lookup.
+    fn last_among(&self, cells: &Cells) -> Result<Option<Vec<u8>>> {
+        let buckets = || cells.keys().filter_map(|cell_key| cell_key.first_chunk().copied().map(u128::from_be_bytes));
+        let (Some(first), Some(last)) = (buckets().min(), buckets().max()) else { return Ok(None) };
+        let start = self.key(&first.to_be_bytes());
+        let end = key::prefix_end(&self.key(&last.to_be_bytes()));
+        let find = |direction| -> Result<Option<Vec<u8>>> {
+            let mut rows = self.view.reader().rows(Family::Rollups, &start..&end, direction)?;
+            Ok(rows.next()?.map(|(key, _)| key[self.prefix.len()..].to_vec()))
+        };
+        // A backward search of an empty range would go on through the deleted cells of a dropped rollup before it.
+        if find(Direction::Forward)?.is_some() { find(Direction::Backward) } else { Ok(None) }
+    }
+
+    /// Merges the stored cells, which end with `last_stored`, into `cells`.
+    fn add_to(&self, cells: &mut Cells, last_stored: &[u8]) -> Result<()> {
         for (cell_key, cell) in cells.iter_mut().filter(|(cell_key, _)| cell_key.as_slice() <= last_stored) {
             if let Some(stored_cell) = self.cell(cell_key)? {
                 cell.merge(&stored_cell);
@@ -443,10 +454,10 @@ impl<'a> StoredCells<'a> {
     }
 
     /// Applies the group limit to the changed and stored cells together, merging excess groups into the overflow group.
-    /// Returns the keys of the stored cells to delete.
-    fn bound(&self, changed: &mut Cells, groups_max: usize) -> Result<Vec<Vec<u8>>> {
+    /// The changed cells alone are within the limit. Returns the keys of the stored cells to delete.
+    fn bound(&self, changed: &mut Cells, last_stored: &[u8], groups_max: usize) -> Result<Vec<Vec<u8>>> {
         let mut buckets: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
-        for cell_key in changed.keys() {
+        for cell_key in changed.keys().filter(|cell_key| cell_key[..BUCKET_BYTES] <= last_stored[..BUCKET_BYTES]) {
             buckets.entry(cell_key[..BUCKET_BYTES].to_vec()).or_default().push(cell_key.clone());
         }
         let mut gone = Vec::new();
