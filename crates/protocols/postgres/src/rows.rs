@@ -235,14 +235,22 @@ impl Cursor {
     /// Appends the length-prefixed values of the next row.
     fn encode_row(&mut self, values: &mut BytesMut) -> Result<(), SqlError> {
         let row = self.next_row;
+        // Most values of a wide table are null, so each run of them is written at once. Their length is -1.
+        let put_nulls = |values: &mut BytesMut, count: usize| values.put_bytes(u8::MAX, count * size_of_val(&NULL));
+        let mut null_count = 0;
         for ((array, nulls, writer), encoder) in self.batch.iter_mut().zip(&self.encoders) {
-            // Most values of a wide table are null.
             if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-                values.extend_from_slice(&NULL.to_be_bytes());
-            } else if !writer.as_mut().is_some_and(|put| put(values, row)) {
+                null_count += 1;
+                continue;
+            }
+            if null_count > 0 {
+                put_nulls(values, std::mem::take(&mut null_count));
+            }
+            if !writer.as_mut().is_some_and(|put| put(values, row)) {
                 encoder.put(values, &**array, row, &self.zone)?;
             }
         }
+        put_nulls(values, null_count);
         Ok(())
     }
 }

@@ -14,6 +14,9 @@ const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 const ESCAPES: [(char, char); 7] =
     [('\\', '\\'), ('\n', 'n'), ('\r', 'r'), ('\t', 't'), ('\u{8}', 'b'), ('\u{b}', 'v'), ('\u{c}', 'f')];
 
+/// The number of consecutive nulls that are written with one copy. Most values of a wide table are null.
+const NULLS_AT_ONCE: usize = 64;
+
 /// Returns the format codes in which a `COPY` needs its values: 0 is text, 1 is binary.
 pub fn value_formats(copy: &Copy) -> &'static [i16] {
     if copy.format == Format::Binary { &[1] } else { &[0] }
@@ -24,6 +27,8 @@ pub struct CopyEncoder {
     copy: Copy,
     /// Whether each byte can start a character that needs quotes or an escape.
     special: [bool; 256],
+    /// A delimiter and a null, repeated [`NULLS_AT_ONCE`] times.
+    nulls: Vec<u8>,
 }
 
 impl CopyEncoder {
@@ -37,7 +42,8 @@ impl CopyEncoder {
         for char in own.into_iter().chain([copy.delimiter]) {
             special[usize::from(char.encode_utf8(&mut [0; 4]).as_bytes()[0])] = true;
         }
-        Self { copy, special }
+        let nulls = format!("{}{}", copy.delimiter, copy.null).repeat(NULLS_AT_ONCE).into_bytes();
+        Self { copy, special, nulls }
     }
 
     /// Whether the format is binary, in which case the header is sent in the same message as the first row.
@@ -91,8 +97,14 @@ impl CopyEncoder {
     pub(super) fn line<'a>(&self, cells: impl Iterator<Item = Option<&'a [u8]>>, out: &mut BytesMut) {
         let mut utf8 = [0; 4];
         let delimiter = self.copy.delimiter.encode_utf8(&mut utf8).as_bytes();
+        let mut nulls = 0;
         for (index, cell) in cells.enumerate() {
             if index > 0 {
+                if cell.is_none() {
+                    nulls += 1;
+                    continue;
+                }
+                self.put_nulls(std::mem::take(&mut nulls), out);
                 out.extend_from_slice(delimiter);
             }
             match cell {
@@ -102,7 +114,17 @@ impl CopyEncoder {
                 Some(value) => self.escaped(value, out),
             }
         }
+        self.put_nulls(nulls, out);
         out.extend_from_slice(b"\n");
+    }
+
+    /// Writes `count` nulls, each after a delimiter.
+    fn put_nulls(&self, mut count: usize, out: &mut BytesMut) {
+        while count > 0 {
+            let now = count.min(NULLS_AT_ONCE);
+            out.extend_from_slice(&self.nulls[..self.nulls.len() / NULLS_AT_ONCE * now]);
+            count -= now;
+        }
     }
 
     /// Returns whether a value certainly needs neither quotes nor escapes, as most do.
@@ -191,5 +213,15 @@ mod tests {
         let mut out = BytesMut::new();
         copy.row(1, &values(&[Some("x")]), &mut out);
         assert_eq!(&out[..], [0, 1, 0, 0, 0, 1, b'x']);
+    }
+
+    #[test]
+    fn runs_of_nulls_of_any_length_are_written() {
+        for count in [1, NULLS_AT_ONCE, 2 * NULLS_AT_ONCE + 2] {
+            let nulls = vec![None; count];
+            let cells = [nulls.as_slice(), &[Some("x")], &nulls].concat();
+            let expected = cells.iter().map(|cell| cell.unwrap_or("\\N")).collect::<Vec<_>>().join("\t");
+            assert_eq!(written("COPY t TO STDOUT", &cells), expected + "\n");
+        }
     }
 }

@@ -7,10 +7,12 @@
 //! completed export is never overwritten.
 //!
 //! The query is planned once. If a filter on the day reaches all of its scans of events, it runs once for each day
-//! that has rows. Otherwise it runs once, sorted by day.
+//! that has rows, a few days at a time. Otherwise it runs once, sorted by day.
 //!
 //! The store makes each file durable before the manifest lists it, and aborts the upload of a file that is dropped
 //! before it is closed.
+
+mod file;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,36 +20,27 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use bytes::{Bytes, BytesMut};
 use chrono::{DateTime, SecondsFormat};
 use datafusion::{
     arrow::{
         array::{Array, ArrayRef, RecordBatch},
         compute::partition,
         datatypes::{DataType, Field, FieldRef, Schema, SchemaRef},
-        json,
-        util::display::{ArrayFormatter, FormatOptions},
     },
     execution::SendableRecordBatchStream,
-    parquet::{
-        arrow::{arrow_writer::ArrowWriterOptions, async_writer::AsyncArrowWriter},
-        basic::{Compression, ZstdLevel},
-        file::properties::WriterProperties,
-    },
     sql::sqlparser::ast::Query,
 };
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use galoo_pgtypes::{
     Type,
     arrow::{UNCONSTRAINED, type_of_field},
     sqlstate,
 };
 use galoo_query::by_day::{ByDay, days_of};
-use object_store::{ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path};
+use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
 
-use super::{Copy, encoder::CopyEncoder};
+use self::file::File;
 use crate::{
     Shared, SqlError,
     columns::{Columns, conform, portable_type, zoned_type},
@@ -58,8 +51,8 @@ use crate::{
 
 /// The file name of the manifest in the export directory.
 const MANIFEST: &str = "_copy.json";
-/// Size at which a buffered Parquet row group is flushed.
-const ROW_GROUP_BYTES_MAX: usize = 32 << 20;
+/// Maximum number of days that are written at once. Each buffers a row group and a part of its upload.
+const DAYS_AT_ONCE_MAX: usize = 4;
 /// Maximum number of files of one export. The manifest lists them all, and is written again after each.
 const FILES_MAX: usize = 20_000;
 const DAY_SECONDS: i64 = 86_400;
@@ -136,7 +129,8 @@ struct ExportJob<'a> {
     export: &'a Export,
     store: Arc<dyn ObjectStore>,
     dir: Path,
-    manifest: Manifest,
+    /// The lock is held while the manifest is written, so that an older one never replaces a newer one.
+    manifest: tokio::sync::Mutex<Manifest>,
     /// The result columns, as Postgres would report them.
     fields: Vec<FieldRef>,
 }
@@ -189,24 +183,28 @@ pub(crate) async fn run(
             None => requested,
         },
     };
+    let mut as_of = manifest.as_of.clone();
+    let manifest = manifest.into();
     let mut job = ExportJob { shared, identity, settings, export, store, dir, manifest, fields: Vec::new() };
-    if job.manifest.as_of.is_none() {
-        job.manifest.files.clear();
+    if as_of.is_none() {
         // In a transaction that holds a snapshot, the export reads that snapshot and cannot be resumed.
         let holds_snapshot = settings.lock().unwrap_or_else(PoisonError::into_inner).begin_query().is_some();
         if !holds_snapshot || export.as_of.is_some() {
-            job.manifest.as_of = job.choose_as_of().await?;
+            as_of = job.choose_as_of().await?;
         }
-        job.write_manifest().await?;
+        let start_again = |manifest: &mut Manifest| {
+            manifest.files.clear();
+            manifest.as_of.clone_from(&as_of);
+        };
+        job.change_manifest(start_again).await?;
     }
     // Without a time, the queries for the export's files must share one snapshot.
     let own_settings = Arc::new(Mutex::new(settings.lock().unwrap_or_else(PoisonError::into_inner).holding_snapshot()));
     job.settings = &own_settings;
-    tracing::info!(dir = export.target, as_of = job.manifest.as_of, resumed = is_resumed, "export started");
-    job.write_files().await?;
-    job.manifest.is_complete = true;
-    job.write_manifest().await?;
-    Ok(job.manifest.files.values().sum())
+    tracing::info!(dir = export.target, as_of, resumed = is_resumed, "export started");
+    job.write_files(as_of.as_deref()).await?;
+    job.change_manifest(|manifest| manifest.is_complete = true).await?;
+    Ok(job.manifest.into_inner().files.values().sum())
 }
 
 impl ExportJob<'_> {
@@ -236,16 +234,18 @@ impl ExportJob<'_> {
         Ok((parsed, planned))
     }
 
-    /// Writes the manifest.
-    async fn write_manifest(&self) -> Result<(), SqlError> {
-        let text = serde_json::to_vec_pretty(&self.manifest)
+    /// Changes the manifest, and writes it.
+    async fn change_manifest(&self, change: impl FnOnce(&mut Manifest) + Send) -> Result<(), SqlError> {
+        let mut manifest = self.manifest.lock().await;
+        change(&mut manifest);
+        let text = serde_json::to_vec_pretty(&*manifest)
             .map_err(|error| SqlError::new(sqlstate::INTERNAL_ERROR, error.to_string()))?;
         let path = self.dir.clone().join(MANIFEST);
         self.store.put(&path, text.into()).await.map(|_| ()).map_err(failed)
     }
 
-    async fn write_files(&mut self) -> Result<(), SqlError> {
-        let (parsed, planned) = self.plan(self.manifest.as_of.as_deref()).await?;
+    async fn write_files(&mut self, as_of: Option<&str>) -> Result<(), SqlError> {
+        let (parsed, planned) = self.plan(as_of).await?;
         self.fields = Columns::of_query(&planned.plan, &parsed).fields;
         let Some(column) = self.column(planned.plan.schema().as_arrow())? else {
             return self.write_rows(plan::execute(self.shared, planned).await?, None).await;
@@ -264,21 +264,28 @@ impl ExportJob<'_> {
         }
         drop(found);
         check_file_count(days.len())?;
+
+        let job = &*self;
+        let written = job.manifest.lock().await.files.clone();
+        days.retain(|day| !written.contains_key(&job.name_of(*day)));
+        let by_day = &by_day;
+        let rows = &rows;
+        let mut writes = Vec::new();
         for day in days {
-            if !self.manifest.files.contains_key(&self.name_of(day)) {
-                self.write_rows(rows(by_day.of_day(day)?).await?, Some(column)).await?;
-            }
+            writes.push(Ok(async move { job.write_rows(rows(by_day.of_day(day)?).await?, Some(column)).await }));
         }
-        Ok(())
+        // One day more than there are partitions keeps the cores busy while a file is synced.
+        let at_once = DAYS_AT_ONCE_MAX.min(planned.session().config().target_partitions() + 1);
+        stream::iter(writes).try_buffer_unordered(at_once).try_collect().await
     }
 
     /// Returns the position of the partitioning column, if there is one.
     fn column(&self, schema: &Schema) -> Result<Option<usize>, SqlError> {
-        let name = self.manifest.partition_by.as_deref().unwrap_or(EVENT_TIME);
+        let name = self.export.partition_by.as_deref().unwrap_or(EVENT_TIME);
         let type_of = |field| type_of_field(field).map_or(Type::Text, |(sql, _)| sql);
         match schema.column_with_name(name).map(|(position, field)| (position, type_of(field))) {
             Some((position, Type::Date | Type::Timestamp | Type::TimestampTz)) => Ok(Some(position)),
-            _ if self.manifest.partition_by.is_none() => Ok(None),
+            _ if self.export.partition_by.is_none() => Ok(None),
             Some((_, sql)) => {
                 let message = format!("PARTITION_BY column {name:?} must be a timestamp or date, not {sql}");
                 Err(SqlError::new(sqlstate::DATATYPE_MISMATCH, message))
@@ -293,12 +300,12 @@ impl ExportJob<'_> {
     fn name_of(&self, day: Option<i32>) -> String {
         let date = day.and_then(|day| DateTime::from_timestamp(i64::from(day) * DAY_SECONDS, 0));
         let date = date.map_or("__HIVE_DEFAULT_PARTITION__".to_owned(), |date| date.format("%Y-%m-%d").to_string());
-        format!("date={date}/part-0.{}", self.manifest.format)
+        format!("date={date}/part-0.{}", self.export.format)
     }
 
     /// Writes rows to one file, or to one for each day of `column`, by which they must be grouped. It skips the files
     /// that the manifest has, and writes nothing if there are no rows.
-    async fn write_rows(&mut self, mut rows: SendableRecordBatchStream, column: Option<usize>) -> Result<(), SqlError> {
+    async fn write_rows(&self, mut rows: SendableRecordBatchStream, column: Option<usize>) -> Result<(), SqlError> {
         let mut open: Option<OpenFile> = None;
         while let Some(batch) = rows.next().await.transpose()? {
             let mut parts = Vec::new();
@@ -311,32 +318,35 @@ impl ExportJob<'_> {
                     }
                 }
                 None if batch.num_rows() == 0 => {}
-                None => parts.push((format!("part-0.{}", self.manifest.format), batch)),
+                None => parts.push((format!("part-0.{}", self.export.format), batch)),
             }
 
             for (name, part) in parts {
                 self.close(open.take_if(|open| open.name != name)).await?;
-                if self.manifest.files.contains_key(&name) {
+                if open.is_none() && !self.lacks(&name).await? {
                     continue;
                 }
                 if !self.export.target.contains("://") {
                     self.shared.backend.check_capacity()?;
                 }
-                let open = match &mut open {
-                    Some(open) => open,
-                    None => open.insert(self.open(name, part.schema_ref())?),
-                };
-                open.rows += part.num_rows() as u64;
-                open.file.write(&self.stored(&open.schema, &part)?).await?;
+                let mut current = open.take().map_or_else(|| self.open(name, part.schema_ref()), Ok)?;
+                current.rows += part.num_rows() as u64;
+                current.file = current.file.write(self.stored(&current.schema, &part)?).await?;
+                open = Some(current);
             }
         }
         self.close(open).await
     }
 
+    /// Returns whether a file has yet to be written, and fails if it would be one too many.
+    async fn lacks(&self, name: &str) -> Result<bool, SqlError> {
+        let files = &self.manifest.lock().await.files;
+        if files.contains_key(name) { Ok(false) } else { check_file_count(files.len() + 1).map(|()| true) }
+    }
+
     fn open(&self, name: String, rows: &Schema) -> Result<OpenFile, SqlError> {
-        check_file_count(self.manifest.files.len() + 1)?;
         let stored = |(field, described): (&FieldRef, &FieldRef)| {
-            let is_text = self.manifest.format.needs_text(described);
+            let is_text = self.export.format.needs_text(described);
             let kind = zoned_type(&field.as_ref().clone().with_metadata(described.metadata().clone()));
             let kind = if is_text { DataType::Utf8 } else { portable_type(&kind) };
             field.as_ref().clone().with_name(described.name()).with_data_type(kind)
@@ -344,16 +354,15 @@ impl ExportJob<'_> {
         let fields: Vec<Field> = rows.fields().iter().zip(&self.fields).map(stored).collect();
         let schema = Arc::new(Schema::new(fields));
         let path = name.split('/').fold(self.dir.clone(), Path::join);
-        let file = File::open(self.manifest.format, self.store.clone(), path, schema.clone())?;
+        let file = File::open(self.export.format, self.store.clone(), path, schema.clone())?;
         Ok(OpenFile { name, schema, file, rows: 0 })
     }
 
     /// Completes a file, and then records it in the manifest.
-    async fn close(&mut self, open: Option<OpenFile>) -> Result<(), SqlError> {
+    async fn close(&self, open: Option<OpenFile>) -> Result<(), SqlError> {
         let Some(OpenFile { name, file, rows, .. }) = open else { return Ok(()) };
         file.close().await?;
-        self.manifest.files.insert(name, rows);
-        self.write_manifest().await
+        self.change_manifest(|manifest| manifest.files.extend([(name, rows)])).await
     }
 
     /// Converts a batch to the schema of its file.
@@ -361,7 +370,7 @@ impl ExportJob<'_> {
         let zone = self.settings.lock().unwrap_or_else(PoisonError::into_inner).time_zone();
         let mut arrays: Vec<ArrayRef> = batch.columns().to_vec();
         for (array, field) in arrays.iter_mut().zip(&self.fields) {
-            if self.manifest.format.needs_text(field)
+            if self.export.format.needs_text(field)
                 && let Some(texts) = Columns::as_text(&**array, type_of_field(field), &zone)?
             {
                 *array = texts;
@@ -376,92 +385,10 @@ fn check_file_count(count: usize) -> Result<(), SqlError> {
     if count > FILES_MAX { Err(SqlError::new(sqlstate::PROGRAM_LIMIT_EXCEEDED, message())) } else { Ok(()) }
 }
 
-/// Encodes rows as CSV. Arrow's writer would make an empty text and a null alike.
-fn csv_lines(batch: &RecordBatch, has_header: bool) -> Result<Bytes, SqlError> {
-    let format = super::Format::Csv;
-    let encoder = CopyEncoder::new(Copy { format, has_header, delimiter: ',', null: String::new(), quote: '"' });
-    let mut lines = BytesMut::new();
-    encoder.begin(batch.schema_ref().fields().iter().map(|field| field.name().as_str()), &mut lines);
-
-    let options = FormatOptions::default();
-    let mut columns = Vec::new();
-    for column in batch.columns() {
-        columns.push((ArrayFormatter::try_new(column.as_ref(), &options)?, column.logical_nulls(), String::new()));
-    }
-    for row in 0..batch.num_rows() {
-        for (formatter, _, text) in &mut columns {
-            text.clear();
-            formatter.value(row).write(text)?;
-        }
-        let cells = columns
-            .iter()
-            .map(|(_, nulls, text)| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then_some(text.as_bytes()));
-        encoder.line(cells, &mut lines);
-    }
-    Ok(lines.freeze())
-}
-
 /// The file of the latest rows.
 struct OpenFile {
     name: String,
     schema: SchemaRef,
     file: File,
     rows: u64,
-}
-
-/// A file that is being written. It becomes visible only when it is closed.
-enum File {
-    Parquet(Box<AsyncArrowWriter<BufWriter>>),
-    Csv { out: BufWriter, has_header: bool },
-    Ndjson(BufWriter),
-}
-
-impl File {
-    fn open(format: Format, store: Arc<dyn ObjectStore>, path: Path, schema: SchemaRef) -> Result<Self, SqlError> {
-        Ok(match format {
-            Format::Csv => Self::Csv { out: BufWriter::new(store, path), has_header: true },
-            Format::Ndjson => Self::Ndjson(BufWriter::new(store, path)),
-            Format::Parquet => {
-                let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
-                // Omit the Arrow schema and use only Parquet types, because not every reader supports Arrow's.
-                let options =
-                    ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-                let out = BufWriter::new(store, path);
-                let writer = AsyncArrowWriter::try_new_with_options(out, schema, options);
-                Self::Parquet(Box::new(writer.map_err(failed)?))
-            }
-        })
-    }
-
-    async fn write(&mut self, batch: &RecordBatch) -> Result<(), SqlError> {
-        match self {
-            Self::Parquet(out) => {
-                out.write(batch).await.map_err(failed)?;
-                if out.in_progress_size() >= ROW_GROUP_BYTES_MAX {
-                    out.flush().await.map_err(failed)?;
-                }
-            }
-            Self::Csv { out, has_header } => {
-                let lines = csv_lines(batch, std::mem::take(has_header))?;
-                out.put(lines).await.map_err(failed)?;
-            }
-            Self::Ndjson(out) => {
-                let mut lines = json::LineDelimitedWriter::new(Vec::new());
-                lines.write(batch)?;
-                lines.finish()?;
-                out.put(lines.into_inner().into()).await.map_err(failed)?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn close(self) -> Result<(), SqlError> {
-        match self {
-            Self::Parquet(out) => {
-                out.close().await.map_err(failed)?;
-            }
-            Self::Csv { mut out, .. } | Self::Ndjson(mut out) => out.shutdown().await.map_err(failed)?,
-        }
-        Ok(())
-    }
 }

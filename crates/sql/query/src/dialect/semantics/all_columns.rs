@@ -1,16 +1,18 @@
-//! Plans `SELECT * FROM events`, with any condition, order and limit, without a projection of all columns.
+//! Plans `SELECT *` of one wide table or view, with any condition, order and limit, without a projection of all columns.
 //!
 //! DataFusion's planner compares the text of each selected expression with that of every other, which takes seconds for
-//! the columns of a wide game. So the query is planned with the properties that it names, and then gets the full table.
+//! the columns of a wide game. So the query is planned with the columns that it names, and then gets the full table.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
+use arrow::datatypes::Schema;
 use datafusion::{
     common::tree_node::TreeNodeRecursion,
-    datasource::{provider_as_source, source_as_provider},
     error::Result,
     execution::SessionState,
-    logical_expr::{Filter, Limit, LogicalPlan, LogicalPlanBuilder, Sort, SubqueryAlias, TableSource},
+    logical_expr::{
+        Filter, Limit, LogicalPlan, LogicalPlanBuilder, LogicalTableSource, Sort, SubqueryAlias, TableSource,
+    },
     sql::sqlparser::ast::{Expr, OrderByKind, SelectItem, SetExpr, Statement, Value},
 };
 
@@ -18,7 +20,9 @@ use super::{
     Environment, UsedColumns,
     provider::{self, Tables},
 };
-use crate::EventsTable;
+
+/// A table with fewer columns is planned as usual.
+const COLUMNS_MIN: usize = 8;
 
 /// Returns the untyped plan of such a query. Returns `None` for any other statement, and for an invalid one, so that
 /// the regular planner reports the error.
@@ -29,13 +33,17 @@ pub(super) fn plan(
     statement: &Statement,
 ) -> Option<LogicalPlan> {
     let (name, full) = tables.iter().next().filter(|_| tables.len() == 1)?;
-    let table = source_as_provider(full).ok()?;
-    let events = table.downcast_ref::<EventsTable>()?;
+    let schema = Some(full.schema()).filter(|schema| schema.fields().len() >= COLUMNS_MIN)?;
     let used = UsedColumns::of(&without_wildcard(statement)?, &name.table);
     if used.has_unnamed {
         return None;
     }
-    let narrow = Tables::from([(name.clone(), provider_as_source(Arc::new(events.with_only(&used.names))))]);
+    // The first column stays, because `*` needs one.
+    let names: BTreeSet<String> = used.names.iter().map(|name| name.to_lowercase()).collect();
+    let named = schema.fields()[1..].iter().filter(|field| names.contains(&field.name().to_lowercase()));
+    let fields: Vec<_> = schema.fields()[..1].iter().chain(named).cloned().collect();
+    let stand_in: Arc<dyn TableSource> = Arc::new(LogicalTableSource::new(Arc::new(Schema::new(fields))));
+    let narrow = Tables::from([(name.clone(), stand_in.clone())]);
     let plan = provider::plan(session, environment, narrow, statement.clone()).ok()?;
 
     // A subquery would keep the narrow table.
@@ -45,7 +53,7 @@ pub(super) fn plan(
         Ok(TreeNodeRecursion::Continue)
     })
     .ok()?;
-    widened(&plan, full).ok().flatten().filter(|_| !has_subquery)
+    widened(&plan, &stand_in, full).ok().flatten().filter(|_| !has_subquery)
 }
 
 /// Returns the statement with a constant in place of its select list, if that is a plain `*` to which no sort key
@@ -70,16 +78,18 @@ fn without_wildcard(statement: &Statement) -> Option<Statement> {
     Some(Statement::Query(query))
 }
 
-/// Rebuilds a plan over the table `full`, if each of its nodes passes on all columns of its input.
-fn widened(plan: &LogicalPlan, full: &Arc<dyn TableSource>) -> Result<Option<LogicalPlan>> {
+/// Rebuilds a plan over `full` in place of `stand_in`, if each of its nodes passes on all columns of its input.
+fn widened(
+    plan: &LogicalPlan,
+    stand_in: &Arc<dyn TableSource>,
+    full: &Arc<dyn TableSource>,
+) -> Result<Option<LogicalPlan>> {
     if let LogicalPlan::TableScan(scan) = plan {
-        let is_events =
-            source_as_provider(&scan.source).is_ok_and(|table| table.downcast_ref::<EventsTable>().is_some());
-        let scan = || LogicalPlanBuilder::scan(scan.table_name.clone(), full.clone(), None)?.build();
-        return is_events.then(scan).transpose();
+        let widened = || LogicalPlanBuilder::scan(scan.table_name.clone(), full.clone(), None)?.build();
+        return Arc::ptr_eq(&scan.source, stand_in).then(widened).transpose();
     }
     let [narrow] = plan.inputs()[..] else { return Ok(None) };
-    let Some(input) = widened(narrow, full)?.map(Arc::new) else { return Ok(None) };
+    let Some(input) = widened(narrow, stand_in, full)?.map(Arc::new) else { return Ok(None) };
     Ok(Some(match plan {
         LogicalPlan::Projection(projection) => {
             let columns = narrow.schema().columns();
