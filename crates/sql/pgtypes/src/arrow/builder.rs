@@ -167,6 +167,13 @@ pub(super) fn represent(array: ArrayRef, to: &DataType) -> Result<ArrayRef> {
     if array.data_type() == to {
         return Ok(array);
     }
+    // Arrow would add the offset of UTC through a calendar date for each row. An integer only gets the label.
+    if let (DataType::Timestamp(_, None), DataType::Timestamp(unit, Some(zone))) = (array.data_type(), to)
+        && **zone == *super::UTC
+    {
+        let times = represent(array, &DataType::Timestamp(*unit, None))?;
+        return represent(represent(times, &DataType::Int64)?, to);
+    }
     cast_with_options(&array, to, &CastOptions { safe: false, ..CastOptions::default() })
         .map_err(|_| Error::out_of_range(&super::type_of(to).map_or_else(|| to.to_string(), |sql| sql.to_string())))
 }

@@ -9,6 +9,7 @@
 //! | the first of two stages | passes its groups on, and starts with none |
 //! | a [slice](super::player_slices) | fails, and runs again on smaller slices |
 
+mod distinct_values;
 mod expressions;
 mod repeats;
 #[cfg(test)]
@@ -29,7 +30,7 @@ use datafusion::{
         memory_pool::{MemoryConsumer, MemoryReservation},
     },
     logical_expr::{EmitTo, GroupsAccumulator},
-    physical_expr::PhysicalExpr,
+    physical_expr::{PhysicalExpr, aggregate::AggregateFunctionExpr},
     physical_plan::{
         ExecutionPlan, InputOrderMode,
         aggregates::{
@@ -42,7 +43,7 @@ use datafusion::{
 };
 use futures::{Stream, TryStreamExt, stream};
 
-use self::{expressions::with_fast_forms, repeats::Repeats};
+use self::{distinct_values::DistinctValues, expressions::with_fast_forms, repeats::Repeats};
 use super::{pass_through::PassThrough, player_slices::Slice};
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -52,13 +53,16 @@ type Expressions = Vec<Arc<dyn PhysicalExpr>>;
 pub(super) fn is_supported(aggregate: &AggregateExec) -> bool {
     let keys = aggregate.group_expr();
     let schema = aggregate.schema();
+    let has_accumulator = |call: &AggregateFunctionExpr| {
+        call.groups_accumulator_supported() || DistinctValues::argument_type(aggregate, call).is_some()
+    };
     keys.is_single()
         && !keys.is_empty()
         && schema.fields()[..keys.expr().len()].iter().all(|field| repeats::supports(field.data_type()))
         && aggregate.limit_options().is_none()
         && *aggregate.input_order_mode() == InputOrderMode::Linear
         && aggregate.filter_expr().iter().all(Option::is_none)
-        && aggregate.aggr_expr().iter().all(|call| call.groups_accumulator_supported() && call.order_bys().is_empty())
+        && aggregate.aggr_expr().iter().all(|call| has_accumulator(call) && call.order_bys().is_empty())
 }
 
 /// Runs the first stage of an aggregate, which is its input in the plan.
@@ -189,7 +193,11 @@ impl Groups {
         let mut calls = Vec::new();
         for call in aggregate.aggr_expr() {
             let arguments = call.expressions().into_iter().map(fast).collect::<Result<_>>()?;
-            calls.push(Call { arguments, accumulator: call.create_groups_accumulator()? });
+            let accumulator: Box<dyn GroupsAccumulator> = match DistinctValues::argument_type(aggregate, call) {
+                Some(data_type) => Box::new(DistinctValues::new(data_type)?),
+                None => call.create_groups_accumulator()?,
+            };
+            calls.push(Call { arguments, accumulator });
         }
         Ok(Self {
             schema: aggregate.schema(),

@@ -2,7 +2,7 @@
 //!
 //! | Operator | Position | Wrapper |
 //! |---|---|---|
-//! | first stage of an aggregate | above a scan of events | [`FirstStage`] |
+//! | first stage of an aggregate | above a scan of events, or a chain | [`FirstStage`] |
 //! | aggregate | in a [chain by player](super::player_slices) | [`OnlyStage`] |
 //! | sort, window | in such a chain | [`PlayerOrder`], [`PlayerWindows`] |
 //! | first stage, sort with a limit, chain | above a scan of many players | [`ScanThread`] |
@@ -47,6 +47,14 @@ fn scan_of(plan: &Plan) -> Option<&TableExec> {
     }
 }
 
+/// Returns whether `plan` computes its rows one by one from events, or from the output of a chain by player.
+fn has_repeated_keys(plan: &Plan) -> bool {
+    if is_row_wise(plan) || limits::is_guard(plan) || plan.is::<PassThroughExec<ScanThread>>() {
+        return has_repeated_keys(plan.children()[0]);
+    }
+    plan.is::<SlicesExec>() || plan.downcast_ref::<TableExec>().is_some_and(TableExec::reads_events)
+}
+
 impl Substitutes<'_> {
     /// Returns a guarded plan with the wrappers.
     pub(crate) fn apply(&self, plan: Plan) -> Result<Plan> {
@@ -77,7 +85,7 @@ impl Substitutes<'_> {
         let reduces = is_partial || plan.is::<SortExec>() && plan.fetch().is_some();
         let scan = plan.children().first().copied().filter(|_| reduces).and_then(scan_of);
         let shares_thread = plan.is::<SlicesExec>() || scan.is_some_and(TableExec::reads_many_players);
-        let plan = match is_partial && is_supported && scan.is_some_and(TableExec::reads_events) {
+        let plan = match is_partial && is_supported && has_repeated_keys(plan.children()[0]) {
             true => PassThroughExec::wrap(plan, FirstStage),
             false => plan,
         };

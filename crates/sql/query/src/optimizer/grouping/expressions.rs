@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `text = 'constant'`, `IS TRUE` | branches on an outcome that changes from row to row |
 //! | `date_trunc` to days, hours or minutes | divides by a variable, which takes longer than decoding the time |
-//! | a cast of a time to `date` | builds a calendar date for each row |
+//! | a cast of a time to `date`, and its hour or minute | builds a calendar date for each row |
 //!
 //! They cannot be sent to another node, so they are substituted only when the aggregate starts.
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use arrow::{
     array::{Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, StringViewArray, make_view},
-    datatypes::{DataType, Date32Type, Field, Schema, TimeUnit, TimestampMillisecondType},
+    datatypes::{DataType, Date32Type, Field, Int32Type, Schema, TimeUnit, TimestampMillisecondType},
 };
 use datafusion::{
     common::{
@@ -70,12 +70,17 @@ fn kernel(expr: &dyn PhysicalExpr, schema: &Schema) -> Option<(Arc<dyn PhysicalE
         return is_date.then(|| (Arc::clone(cast.expr()), Box::new(dates) as Kernel));
     }
     if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
-        let ("date_trunc", [unit, time]) = (call.name(), call.args()) else { return None };
-        let kernel: Kernel = match unit.downcast_ref::<Literal>()?.value().try_as_str()?? {
-            _ if time.data_type(schema).ok()? != milliseconds || *call.return_type() != milliseconds => return None,
-            "day" => Box::new(truncated::<86_400_000>),
-            "hour" => Box::new(truncated::<3_600_000>),
-            "minute" => Box::new(truncated::<60_000>),
+        let [unit, time] = call.args() else { return None };
+        let unit = unit.downcast_ref::<Literal>()?.value().try_as_str()??.to_ascii_lowercase();
+        let is_time = *call.return_type() == milliseconds;
+        let is_integer = *call.return_type() == DataType::Int32;
+        let kernel: Kernel = match (call.name(), unit.as_str()) {
+            _ if time.data_type(schema).ok()? != milliseconds => return None,
+            ("date_trunc", "day") if is_time => Box::new(truncated::<86_400_000>),
+            ("date_trunc", "hour") if is_time => Box::new(truncated::<3_600_000>),
+            ("date_trunc", "minute") if is_time => Box::new(truncated::<60_000>),
+            ("date_part", "hour") if is_integer => Box::new(field::<3_600_000, 24>),
+            ("date_part", "minute") if is_integer => Box::new(field::<60_000, 60>),
             _ => return None,
         };
         return Some((Arc::clone(time), kernel));
@@ -99,6 +104,12 @@ fn kernel(expr: &dyn PhysicalExpr, schema: &Schema) -> Option<(Arc<dyn PhysicalE
 fn truncated<const UNIT_MS: i64>(times: &ArrayRef) -> ArrayRef {
     let times = times.as_primitive::<TimestampMillisecondType>();
     Arc::new(times.unary::<_, TimestampMillisecondType>(|time| time.wrapping_sub(time.rem_euclid(UNIT_MS))))
+}
+
+/// Returns the number of whole units since the start of a period of `UNITS` of them.
+fn field<const UNIT_MS: i64, const UNITS: i64>(times: &ArrayRef) -> ArrayRef {
+    let times = times.as_primitive::<TimestampMillisecondType>();
+    Arc::new(times.unary::<_, Int32Type>(|time| (time.rem_euclid(UNIT_MS * UNITS) / UNIT_MS) as i32))
 }
 
 fn dates(times: &ArrayRef) -> ArrayRef {
@@ -141,7 +152,10 @@ fn equals(values: &StringViewArray, text: &str) -> BooleanArray {
 #[cfg(test)]
 mod tests {
     use arrow::{array::RecordBatch, compute::take};
-    use datafusion::physical_expr::expressions::{col, lit};
+    use datafusion::{
+        functions::datetime,
+        physical_expr::expressions::{col, lit},
+    };
     use proptest::{collection::vec, option, prelude::*};
 
     use super::*;
@@ -150,6 +164,24 @@ mod tests {
     const TEXT: &str = "(level_compl)?[aé]{0,2}";
 
     proptest! {
+        #[test]
+        fn the_fast_times_equal_the_original_ones(times in vec(option::of(-1_i64 << 41..1 << 42), 1..50)) {
+            let times: ArrayRef = Arc::new(arrow::array::TimestampMillisecondArray::from(times));
+            let batch = RecordBatch::try_from_iter_with_nullable([("time", times, true)])?;
+            let schema = batch.schema();
+            for function in [datetime::date_part(), datetime::date_trunc()] {
+                for unit in ["HOUR", "minute"] {
+                    let arguments = vec![lit(unit), col("time", &schema)?];
+                    let call = ScalarFunctionExpr::try_new(function.clone(), arguments, &schema, Arc::default())?;
+                    let original: Arc<dyn PhysicalExpr> = Arc::new(call);
+                    let fast = with_fast_forms(Arc::clone(&original), &schema, &Arc::default())?;
+                    prop_assert_eq!(fast.children().len(), 1);
+                    let values = |expr: Arc<dyn PhysicalExpr>| expr.evaluate(&batch)?.into_array(batch.num_rows());
+                    prop_assert_eq!(values(fast)?.to_data(), values(original)?.to_data());
+                }
+            }
+        }
+
         #[test]
         fn the_fast_conditions_equal_the_original_ones(
             texts in vec(option::of(TEXT), 4),

@@ -245,7 +245,10 @@ fn sort_players(batch: &RecordBatch, lengths: &[u32], keys: &[PhysicalSortExpr])
     let mut unsorted = rows.as_mut_slice();
     for length in lengths {
         let (own, rest) = unsorted.split_at_mut(*length as usize);
-        // The stable sort finds the sorted stretches and merges them.
+        // The stable sort finds the sorted stretches and merges them. Equal times would end a descending one.
+        if first.options.is_some_and(|options| options.descending) {
+            own.reverse();
+        }
         own.sort_by(|left, right| left.0.cmp(&right.0).then_with(|| others.compare(left.1 as usize, right.1 as usize)));
         unsorted = rest;
     }

@@ -179,6 +179,21 @@ async fn windows_by_player_equal_those_of_datafusion() {
     compare(&world(), "PlayerWindows", &queries).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn distinct_values_and_aggregates_above_a_chain_equal_those_of_datafusion() {
+    let labels = "count(DISTINCT nullif(friend, 'p2')), count(DISTINCT event_type || ' with ' || friend || gold)";
+    let times = "count(DISTINCT event_time::date), count(DISTINCT CASE WHEN gold > 3 THEN event_time END)";
+    let previous = format!("SELECT event_time, friend, lag(gold) OVER ({BY_TIME} DESC) AS earlier FROM events");
+    let queries = [
+        (true, format!("SELECT player_id, sum(gold), {labels} FROM events GROUP BY 1")),
+        (true, format!("SELECT player_id, weight, max(gold), {labels} FROM events GROUP BY 1, 2")),
+        (true, format!("SELECT event_time::date, friend, sum(earlier) FROM ({previous}) AS e GROUP BY 1, 2")),
+        (true, format!("SELECT player_id, max(gold), {times} FROM events GROUP BY 1")),
+        (false, format!("SELECT weight, max(gold), {labels} FROM events GROUP BY 1")),
+    ];
+    compare(&world(), FirstStage::NAME, &queries.each_ref().map(|(has_it, sql)| (*has_it, sql.as_str()))).await;
+}
+
 #[tokio::test]
 async fn a_count_of_distinct_players_does_not_repartition_the_players() {
     let (rows, plan) = run(&world(), true, 0, "SELECT count(DISTINCT player_id) FROM events").await;

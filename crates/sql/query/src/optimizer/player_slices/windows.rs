@@ -9,8 +9,8 @@ mod calls;
 use std::{ops::Range, sync::Arc};
 
 use arrow::{
-    array::{ArrayRef, RecordBatch},
-    compute::{SortOptions, concat_batches, partition},
+    array::{Array, ArrayRef, AsArray, RecordBatch},
+    compute::{concat_batches, partition},
     datatypes::SchemaRef,
 };
 use datafusion::{
@@ -20,6 +20,7 @@ use datafusion::{
     physical_plan::{InputOrderMode, stream::RecordBatchStreamAdapter, windows::BoundedWindowAggExec},
 };
 use futures::{TryStreamExt, stream};
+use galoo_storage::scan::changes;
 
 use self::calls::Call;
 use super::{Plan, Slice};
@@ -49,7 +50,7 @@ impl PlayerWindows {
 
     /// Adds the results of the calls to rows that consist of complete partitions.
     fn evaluate(&self, rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-        let partitions: Vec<Range<usize>> = partition(&evaluate(&self.keys, rows)?)?.ranges();
+        let partitions = partitions(&evaluate(&self.keys, rows)?)?;
         let mut columns = rows.columns().to_vec();
         for call in self.calls.iter() {
             let results = call.evaluate(rows, &partitions)?;
@@ -62,6 +63,18 @@ impl PlayerWindows {
 
 fn evaluate(expressions: &[Arc<dyn PhysicalExpr>], rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
     expressions.iter().map(|expression| expression.evaluate(rows)?.into_array(rows.num_rows())).collect()
+}
+
+/// Returns the ranges of adjacent rows with equal keys. There must be at least one row.
+fn partitions(keys: &[ArrayRef]) -> Result<Vec<Range<usize>>> {
+    let ids = keys[0].as_string_view_opt().filter(|ids| keys.len() == 1 && ids.null_count() == 0);
+    let Some(ids) = ids else { return Ok(partition(keys)?.ranges()) };
+
+    // The key is usually the player, whose rows have equal views. Arrow would compare their texts.
+    let changes = changes(ids.views());
+    let ends = changes.set_indices().filter(|row| ids.value(*row) != ids.value(row + 1)).map(|row| row + 1);
+    let mut start = 0;
+    Ok(ends.chain([ids.len()]).map(|end| std::mem::replace(&mut start, end)..end).collect())
 }
 
 impl PassThrough for PlayerWindows {
@@ -121,20 +134,13 @@ impl Partitions {
     fn add(&mut self, batch: RecordBatch) -> Result<Vec<RecordBatch>> {
         let keys = evaluate(&self.keys, &batch)?;
         let last = batch.num_rows() - 1;
-        let has_last_key = |others: &[ArrayRef]| -> Result<_> {
-            let compare = |(other, own)| arrow::array::make_comparator(other, own, SortOptions::default());
-            let pairs = others.iter().map(AsRef::as_ref).zip(keys.iter().map(AsRef::as_ref));
-            let comparators = pairs.map(compare).collect::<Result<Vec<_>, _>>()?;
-            Ok(move |row: usize| comparators.iter().all(|compare| compare(row, last).is_eq()))
-        };
-
-        let is_of_last = has_last_key(&keys)?;
-        let start = (0..last).rfind(|row| !is_of_last(*row)).map_or(0, |before| before + 1);
-        if let Some(earlier) = self.pending.first().filter(|_| start == 0)
-            && has_last_key(&evaluate(&self.keys, &earlier.slice(0, 1))?)?(0)
-        {
-            self.pending.push(batch);
-            return Ok(Vec::new());
+        let start = partitions(&keys)?.pop().map_or(0, |range| range.start);
+        if let Some(earlier) = self.pending.first().filter(|_| start == 0) {
+            let both = concat_batches(batch.schema_ref(), [&earlier.slice(0, 1), &batch.slice(0, 1)])?;
+            if partitions(&evaluate(&self.keys, &both)?)?.len() == 1 {
+                self.pending.push(batch);
+                return Ok(Vec::new());
+            }
         }
         let mut complete = std::mem::replace(&mut self.pending, vec![batch.slice(start, last + 1 - start)]);
         complete.extend((start > 0).then(|| batch.slice(0, start)));
