@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
+from typing import Any
 
 import duckdb
 import funnels
@@ -170,11 +171,42 @@ def after_restart(template: str) -> Form:
     return form
 
 
+def full_backup(system: System) -> Any:
+    """The default rate limit would hide the speed of the copy."""
+    words = ("--to", str(system.directory / f"backups-{system.node.name}"), "--bytes-per-second", str(1 << 40))
+    return system.node.command("backup", "create", "--full", *words)
+
+
+def backup(system: System, constants: Constants) -> Rows:
+    with system.timed():
+        summary = full_backup(system)
+    return [(len(summary["omitted_games"]),)]
+
+
+def restore(system: System, constants: Constants) -> Rows:
+    source = full_backup(system)["location"]
+    processes.await_quiet(system.node.pids, SETTLE_SECONDS_MAX)
+    with system.timed():
+        system.command("backup", "restore", "--from", source, "--as", "restored")
+    restored = System(GALOO, system.directory, system.server, "restored")
+    try:
+        query = "SELECT count(*), sum(gold), (SELECT count(*) FROM events) AS events FROM players"
+        if (rows := restored.query(query)) != system.query(query):
+            raise ValueError(f"the restored game has {rows}")
+        return rows
+    finally:
+        restored.disconnect()
+        system.node.command("game", "drop", "restored", "--now")
+
+
 def player_scans() -> Iterator[Scan]:
     for name, template in PLAYERS.items():
         yield Scan("players", f"{name}/first", 10, beside_postgres(after_restart(template)), has_warm_up=False)
     for name, template in PLAYERS.items():
         yield Scan("players", f"{name}/live", 0.5, beside_postgres(beside_writes(template)), SHORT_REPEATS)
+    # These have no peer, so they compare with `--baseline`.
+    for form in (backup, restore):
+        yield Scan("players", form.__name__, None, {GALOO: form}, has_warm_up=False, is_headline=False)
 
 
 # Queries of events. Each returns few rows, so that the clients' time does not count. No result depends on the order of
@@ -215,6 +247,32 @@ EVENT_QUERIES: dict[str, tuple[float, str]] = {
         2,
         f"""SELECT event_time::date, count(*) FROM (SELECT event_time, row_number() OVER ({BY_PLAYER} DESC) AS n
             FROM events WHERE {{always}}) r WHERE n <= 3 GROUP BY 1""",
+    ),
+    "active-days": (
+        2,
+        """SELECT days, count(*) FROM (SELECT player_id, count(DISTINCT event_time::date) AS days,
+            max(event_time) AS latest FROM events WHERE {always} GROUP BY 1) p GROUP BY 1""",
+    ),
+    "first-days": (
+        2,
+        """SELECT joined, count(*), sum(kinds) FROM (SELECT player_id, min(event_time)::date AS joined,
+            count(DISTINCT event_type) AS kinds FROM events WHERE {always} GROUP BY 1) p GROUP BY 1""",
+    ),
+    "hours-of-the-day": (
+        2,
+        "SELECT extract(hour FROM event_time), count(*), max({amount}) FROM events WHERE {always} GROUP BY 1",
+    ),
+    "best-ranks": (
+        2,
+        """SELECT event_type, count(*) FROM (SELECT event_type,
+            rank() OVER (PARTITION BY player_id ORDER BY coalesce({amount}, 0) DESC) AS place
+            FROM events WHERE {always}) r WHERE place = 1 GROUP BY 1""",
+    ),
+    "shares-by-type": (
+        2,
+        """SELECT event_type, max(n / total) FROM (SELECT event_type, count(*)::double AS n,
+            sum(count(*)) OVER (PARTITION BY player_id)::double AS total
+            FROM events WHERE {always} GROUP BY player_id, event_type) s GROUP BY 1""",
     ),
 }
 PEER_COHORTS = """WITH days AS (SELECT DISTINCT player_id, event_time::date AS day FROM events),

@@ -3,7 +3,7 @@
 The data sets are loaded one at a time, with default settings, and compacted. In each round of a case, the systems take
 turns in rotating order, and their results must be equal. Most cases start with a round that does not count. The
 reference of a case is the peer with the lowest median, or for the data sets `flat` and `growth` a game with a tenth of
-the data on the same node.
+the data on the same node. A case without a peer compares with the baseline, or else with itself.
 """
 
 import argparse
@@ -49,7 +49,7 @@ def is_same_row(first: tuple[object, ...] | None, second: tuple[object, ...] | N
 
 def measure(scan: Scan, data: DataSet, rounds: int, result: Result) -> None:
     systems = {name: system for name, system in data.systems.items() if system.kind in scan.forms}
-    peers = [name for name in systems if name not in (GALOO, BASELINE)]
+    peers = [name for name in systems if name not in (GALOO, BASELINE)] or [list(systems)[-1]]
     values: dict[str, list[float]] = {name: [] for name in systems}
     cpu_us: dict[str, list[float]] = {name: [] for name in systems}
     for turn in range(0 if scan.has_warm_up else 1, 1 + rounds):
