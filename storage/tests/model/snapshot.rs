@@ -219,7 +219,7 @@ fn a_golden_snapshot_block_is_imported() {
 
 #[test]
 fn many_rows_are_ingested_whole_and_an_interrupted_import_leaves_only_an_orphan() {
-    const ROWS: u32 = 10_000;
+    const ROWS: u32 = 20_000;
     let key = |keyspace, row: u32| [key::keyspace_range(keyspace).start.as_slice(), &row.to_be_bytes()].concat();
     let value = |row: u32| row.to_le_bytes().repeat(150);
     let source = MemoryEngine::default();
