@@ -248,13 +248,15 @@ impl ExportJob<'_> {
         let (parsed, planned) = self.plan(as_of).await?;
         self.fields = Columns::of_query(&planned.plan, &parsed).fields;
         let Some(column) = self.column(planned.plan.schema().as_arrow())? else {
-            return self.write_rows(plan::execute(self.shared, planned).await?, None).await;
+            let last = self.write_rows(plan::execute(self.shared, planned).await?, None).await?;
+            return self.record(last).await;
         };
         let shared = self.shared;
         let rows = |plan| plan::execute(shared, planned.derived(plan));
         let by_day = ByDay::new(planned.plan.clone(), column);
         if !by_day.prunes_days(planned.session())? {
-            return self.write_rows(rows(by_day.sorted()?).await?, Some(column)).await;
+            let last = self.write_rows(rows(by_day.sorted()?).await?, Some(column)).await?;
+            return self.record(last).await;
         }
 
         let mut days = BTreeSet::new();
@@ -272,11 +274,12 @@ impl ExportJob<'_> {
         let rows = &rows;
         let mut writes = Vec::new();
         for day in days {
-            writes.push(Ok(async move { job.write_rows(rows(by_day.of_day(day)?).await?, Some(column)).await }));
+            writes.push(async move { job.write_rows(rows(by_day.of_day(day)?).await?, Some(column)).await });
         }
         // One day more than there are partitions keeps the cores busy while a file is synced.
         let at_once = DAYS_AT_ONCE_MAX.min(planned.session().config().target_partitions() + 1);
-        stream::iter(writes).try_buffer_unordered(at_once).try_collect().await
+        // The files are recorded in order, so a day that fails does not discard the days before it.
+        stream::iter(writes).buffered(at_once).try_for_each(|file| job.record(file)).await
     }
 
     /// Returns the position of the partitioning column, if there is one.
@@ -304,8 +307,12 @@ impl ExportJob<'_> {
     }
 
     /// Writes rows to one file, or to one for each day of `column`, by which they must be grouped. It skips the files
-    /// that the manifest has, and writes nothing if there are no rows.
-    async fn write_rows(&self, mut rows: SendableRecordBatchStream, column: Option<usize>) -> Result<(), SqlError> {
+    /// that the manifest has, and writes nothing if there are no rows. The caller must record the last file.
+    async fn write_rows(
+        &self,
+        mut rows: SendableRecordBatchStream,
+        column: Option<usize>,
+    ) -> Result<Option<ClosedFile>, SqlError> {
         let mut open: Option<OpenFile> = None;
         while let Some(batch) = rows.next().await.transpose()? {
             let mut parts = Vec::new();
@@ -322,7 +329,7 @@ impl ExportJob<'_> {
             }
 
             for (name, part) in parts {
-                self.close(open.take_if(|open| open.name != name)).await?;
+                self.record(close(open.take_if(|open| open.name != name)).await?).await?;
                 if open.is_none() && !self.lacks(&name).await? {
                     continue;
                 }
@@ -335,7 +342,7 @@ impl ExportJob<'_> {
                 open = Some(current);
             }
         }
-        self.close(open).await
+        close(open).await
     }
 
     /// Returns whether a file has yet to be written, and fails if it would be one too many.
@@ -358,10 +365,9 @@ impl ExportJob<'_> {
         Ok(OpenFile { name, schema, file, rows: 0 })
     }
 
-    /// Completes a file, and then records it in the manifest.
-    async fn close(&self, open: Option<OpenFile>) -> Result<(), SqlError> {
-        let Some(OpenFile { name, file, rows, .. }) = open else { return Ok(()) };
-        file.close().await?;
+    /// Adds a file to the manifest.
+    async fn record(&self, file: Option<ClosedFile>) -> Result<(), SqlError> {
+        let Some(ClosedFile { name, rows }) = file else { return Ok(()) };
         self.change_manifest(|manifest| manifest.files.extend([(name, rows)])).await
     }
 
@@ -391,4 +397,16 @@ struct OpenFile {
     schema: SchemaRef,
     file: File,
     rows: u64,
+}
+
+/// A file that is complete and durable.
+struct ClosedFile {
+    name: String,
+    rows: u64,
+}
+
+async fn close(open: Option<OpenFile>) -> Result<Option<ClosedFile>, SqlError> {
+    let Some(OpenFile { name, file, rows, .. }) = open else { return Ok(None) };
+    file.close().await?;
+    Ok(Some(ClosedFile { name, rows }))
 }
